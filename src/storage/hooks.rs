@@ -16,30 +16,52 @@ pub enum DiskFile {
 
 /// A point between two writes at which a crash must be harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(missing_docs, reason = "each name is the step that has just been done")]
 pub enum Step {
+    /// New log entries are written, but not synced.
     EntriesWritten,
+    /// The new log entries are durable.
     EntriesSynced,
+    /// A vote is written, but not synced.
     VoteWritten,
+    /// The vote is durable.
     VoteSynced,
+    /// The end of the log is removed.
     Truncated,
+    /// The applied state is durable, so the start of the log can be purged.
     PurgeSynced,
+    /// The position up to which the log is purged is recorded.
     PurgeMarked,
+    /// Some of the purged entries are deleted.
     PurgeHalfRemoved,
+    /// All purged entries are deleted.
     PurgeRemoved,
+    /// Changes of the applied state are written.
     Applied,
+    /// A Raft snapshot is written to a temporary file.
     SnapshotWritten,
+    /// The snapshot's file is synced.
     SnapshotSynced,
+    /// The snapshot's file has its final name.
     SnapshotRenamed,
+    /// The snapshot's final name is durable.
     SnapshotStored,
+    /// The state of a received snapshot is written to a new table (a sled *tree*).
     InstallTreeWritten,
+    /// The new state table is durable.
     InstallTreeSynced,
+    /// The switch (*flip*) to the new state table is written.
     InstallFlipped,
+    /// The switch to the new state table is durable.
     InstallFlipSynced,
+    /// The old state table is removed.
     InstallOldDropped,
+    /// A *renewal*, which rewrites the database, has copied the state into a new database.
     RenewalStateCopied,
+    /// The new database is complete and closed.
     RenewalCopyClosed,
+    /// The directories of the old and the new database are swapped.
     RenewalExchanged,
+    /// The old database is removed.
     RenewalOldRemoved,
 }
 

@@ -96,10 +96,11 @@ pub struct DiskEnvironment {
 impl DiskEnvironment {
     /// Returns the environment of a server: sled and threads.
     fn for_server(hooks: Arc<dyn DiskHooks>) -> Self {
+        let BlockingJobs(thread_executor) = BlockingJobs::default();
         Self {
             hooks,
             engine: Arc::new(SledEngine),
-            executor: BlockingJobs::default().0,
+            executor: thread_executor,
         }
     }
 }
@@ -175,16 +176,20 @@ impl Storage {
             db,
             witness,
             mirror,
-            positions,
+            positions: log_positions,
             history,
-            loaded,
+            loaded: loaded_state,
             damage,
             was_used_by_older_release,
         } = repair::startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
 
-        let applied = loaded.applied.last_applied;
-        let snapshot_store =
-            RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, positions.purged)?;
+        let last_applied = loaded_state.applied.last_applied;
+        let snapshot_store = RaftSnapshotStore::open(
+            db.dir(),
+            Arc::clone(&hooks),
+            last_applied,
+            log_positions.purged,
+        )?;
         let snapshot_store = Arc::new(snapshot_store);
 
         let cleanup_tracker = DiskCleanupTracker::read(db.tables(), path)
@@ -193,25 +198,25 @@ impl Storage {
         let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor))
             .map_err(|error| OpenError::io(path, &error))?;
 
-        let traced = TracedProposals::default();
-        let state = StateStore::new(
+        let traced_proposals = TracedProposals::default();
+        let state_store = StateStore::new(
             disk.clone(),
             Arc::clone(&snapshot_store),
-            loaded,
-            traced.clone(),
+            loaded_state,
+            traced_proposals.clone(),
         );
-        let watch = state.watch();
+        let applied_watch = state_store.watch();
         let handle = StorageHandle {
             node_id,
-            applied: state.published(),
-            policies: state.watch_policies(),
-            watch: watch.clone(),
+            applied: state_store.published(),
+            policy_revision: state_store.watch_policies(),
+            applied_watch: applied_watch.clone(),
             disk: disk.clone(),
             snapshot_store,
-            traced: traced.clone(),
+            traced_proposals: traced_proposals.clone(),
             history: history.clone(),
             cleanup_tracker: cleanup_tracker.clone(),
-            writer: state.writer(),
+            state_writer: state_store.writer(),
             write_delay: WriteDelay::default(),
             was_used_by_older_release,
         };
@@ -225,14 +230,20 @@ impl Storage {
             write_delay: handle.write_delay.clone(),
             disk,
             witness,
-            positions,
+            positions: log_positions,
             history,
-            applied: watch,
-            state: state.writer(),
-            traced,
+            applied: applied_watch,
+            state: state_store.writer(),
+            traced: traced_proposals,
             cleanup_tracker,
         });
-        Ok((Self { log, state, handle }, damage))
+
+        let storage = Self {
+            log,
+            state: state_store,
+            handle,
+        };
+        Ok((storage, damage))
     }
 }
 
@@ -240,15 +251,20 @@ impl Storage {
 #[derive(Clone)]
 pub struct StorageHandle {
     node_id: NodeId,
+    /// The state as of the last applied log entry.
     applied: Published<AppliedState>,
-    policies: watch::Receiver<u64>,
-    watch: AppliedWatch,
+    /// Changes whenever an applied entry changes permissions.
+    policy_revision: watch::Receiver<u64>,
+    /// Lets callers wait until an entry is applied.
+    applied_watch: AppliedWatch,
     disk: Disk,
     snapshot_store: Arc<RaftSnapshotStore>,
-    traced: TracedProposals,
+    traced_proposals: TracedProposals,
     history: LogHistory,
+    /// Tracks where the disk may still hold deleted keys.
     cleanup_tracker: DiskCleanupTracker,
-    writer: StateWriter,
+    /// Writes the applied state to the database.
+    state_writer: StateWriter,
     write_delay: WriteDelay,
     was_used_by_older_release: bool,
 }
@@ -271,7 +287,7 @@ impl StorageHandle {
 
     /// Returns the trace contexts of the proposals that are being traced.
     pub fn traced_proposals(&self) -> &TracedProposals {
-        &self.traced
+        &self.traced_proposals
     }
 
     /// Returns whether the node may have been downgraded before this start: the log mirror was
@@ -296,7 +312,7 @@ impl StorageHandle {
     ///
     /// [`DbError`] if the storage has failed or is closed.
     pub async fn make_state_durable(&self) -> Result<(), DbError> {
-        self.writer.store().await?;
+        self.state_writer.store().await?;
         self.disk.barrier().await
     }
 
@@ -314,7 +330,7 @@ impl StorageHandle {
     /// Returns a receiver for the revision of [`AppliedState::policies`]. It is notified once the
     /// new state is visible, and is closed when Raft stops.
     pub fn watch_policies(&self) -> watch::Receiver<u64> {
-        self.policies.clone()
+        self.policy_revision.clone()
     }
 
     /// Waits until [`Self::applied`] includes the entry at `index`. The caller must set a deadline.
@@ -325,24 +341,24 @@ impl StorageHandle {
     /// [`DbError::Outdated`] if an entry needs a newer release. No further entry will be applied in
     /// any of these cases.
     pub async fn wait_applied(&self, index: u64) -> Result<(), DbError> {
-        self.watch.wait(index).await
+        self.applied_watch.wait(index).await
     }
 
     /// Returns the release that this node needs to apply the next committed entry, or `None` if it
     /// needs no update.
     pub fn required_update(&self) -> Option<MinimumRelease> {
-        self.watch.required_update()
+        self.applied_watch.required_update()
     }
 
     /// Returns whether this node must be updated before it can apply further entries. Takes one
     /// briefly held lock.
     pub fn is_outdated(&self) -> bool {
-        self.watch.is_halted()
+        self.applied_watch.is_halted()
     }
 
     /// Waits until [`Self::required_update`] reports that this node must be updated.
     pub async fn until_outdated(&self) {
-        self.watch.until_halted().await;
+        self.applied_watch.until_halted().await;
     }
 
     /// Waits until the storage fails, and returns the reason. The node must then stop.
@@ -387,10 +403,11 @@ impl StorageHandle {
 
     /// Returns whether a nearly full disk still has the space to store and apply `entries`.
     ///
-    /// Such a disk rejects ordinary changes, to keep a reserve of free space. Only two kinds of
-    /// entries may use the reserve: those that must be stored before reads can be served, and an
-    /// entry that revokes access together with the entries that precede it. This function checks
-    /// only the space, not the kind of the entries.
+    /// Such a disk rejects ordinary changes, to keep a reserve of free space. The caller must check
+    /// that the entries may use the reserve. That holds for:
+    ///
+    /// - entries that must be stored before reads can be served
+    /// - an entry that revokes access, and all entries before it
     pub async fn has_reserve_for(&self, entries: &[Entry]) -> bool {
         let state = self.applied.load().state.clone();
         // An entry that changes too much for one atomic write is stored by writing a second copy of
@@ -401,6 +418,9 @@ impl StorageHandle {
         } else {
             0
         };
+
+        // `Reads` stands for the writes that reads depend on. Of all uses, it may take the most
+        // from the reserve.
         self.measure_space_for(DiskUse::Reads, bytes).await
     }
 
@@ -556,7 +576,7 @@ impl StorageHandle {
     /// [`DbError`] if some writes could not be made durable. None of those were acknowledged.
     pub async fn close(&self) -> Result<(), DbError> {
         // Ignore the error: a failed write also makes `close` fail.
-        let _ = self.writer.store().await;
+        let _ = self.state_writer.store().await;
         self.disk.close().await
     }
 }

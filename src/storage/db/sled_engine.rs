@@ -1,5 +1,8 @@
 //! Implements the engine traits with sled. A *tree* is sled's term for an ordered map in the
 //! database.
+//!
+//! sled's own sync call doesn't make a write durable. The module `engine_sync` therefore intercepts
+//! that call, performs a real sync, and remembers its errors.
 
 use std::fs::File;
 use std::io;
@@ -40,7 +43,7 @@ pub(crate) struct SledEngine;
 
 struct SledDatabase {
     db: sled::Db,
-    /// Keeps the data file registered with `engine_sync`, and remembers a failed sync.
+    /// Handle through which `engine_sync` syncs the data file. It remembers a failed sync.
     file: Arc<DataFile>,
 }
 
@@ -77,6 +80,7 @@ impl Engine for SledEngine {
     }
 
     fn syncs_before_overwriting(&self) -> bool {
+        // The interception is known to work once one of sled's sync calls has reached it.
         engine_sync::is_called()
     }
 }

@@ -45,14 +45,16 @@ pub(crate) fn read_copy<T>(
 
     let (path, open_result) = match &copy {
         Ok(copy) => {
-            let remove = |files: &[PathBuf], _: &str| {
+            // If the copy doesn't open, `open_or_repair` retries without the auxiliary files that
+            // sled can recreate. They are deleted only from the copy.
+            let discard_auxiliary_files = |files: &[PathBuf], _reason: &str| {
                 files
                     .iter()
                     .try_for_each(std::fs::remove_file)
                     .map_err(|error| OpenError::io(dir.path(), &error))
             };
             let path = copy.path().to_owned();
-            let open_result = open_or_repair(engine, dir, &path, remove);
+            let open_result = open_or_repair(engine, dir, &path, discard_auxiliary_files);
             (path, open_result)
         }
         Err(_) => (dir.database(), super::open_original(engine, dir)),
@@ -64,14 +66,16 @@ pub(crate) fn read_copy<T>(
         read(&tables)
     });
 
-    // Wait for sled's threads only if it has worked: after a panic, they may never release the
-    // file.
+    // Wait until sled's threads have released the database file. Skip that after an error: if sled
+    // has panicked, they may never release it.
     if result.is_ok() {
         wait_until_unlocked(&path).map_err(|error| OpenError::io(dir.path(), &error))?;
     }
     result
 }
 
+/// Copies the database's files into a temporary directory. Leaves out the log mirror (a second copy
+/// of the log in the same directory), because sled doesn't read it.
 fn copy_database(dir: &DataDir) -> io::Result<ScratchDir> {
     let copy = ScratchDir::create(dir, "trial").map_err(io::Error::other)?;
     for_each_file(&dir.database(), |file| match file.file_name() {

@@ -144,14 +144,19 @@ fn the_feature_level_is_recorded_although_no_file_can_be_created() {
     let folder = folder();
     let (path, moved) = (folder.path().join("data"), folder.path().join("moved"));
     let dir = DataDir::open(&path).expect("new");
-    let levels = [1, supported()].map(|level| MinimumRelease::of(level).expect("a release"));
-    dir.raise_level(&levels[0]).expect("written");
-    // Move the directory, because permissions would not affect root.
+    let [lower, higher] =
+        [1, supported()].map(|level| MinimumRelease::of(level).expect("a release"));
+    dir.raise_level(&lower).expect("written");
+
+    // Move the directory, so that no file can be created under its old path. Permissions would not
+    // stop a test that runs as root. `raise_level` must now write through the file that it has
+    // open.
     std::fs::rename(&path, &moved).expect("moved");
-    dir.raise_level(&levels[1]).expect("written");
+    dir.raise_level(&higher).expect("written");
     drop(dir);
+
     let dir = DataDir::open(&moved).expect("a valid directory");
-    assert!(!dir.is_below_level(&levels[1]));
+    assert!(!dir.is_below_level(&higher));
 }
 
 #[test]

@@ -75,9 +75,9 @@ pub struct Contradiction {
 /// Returns whether `later`, the state in a leader's Raft snapshot, could have evolved from this
 /// node's state `own`.
 ///
-/// Each state has a counter of key deletions, its `delete_epoch`. If `later` lacks more of this
-/// node's keys than the counter has grown, its history is a different one. In cases that this test
-/// can't decide, the result is `true`.
+/// Each state counts key deletions in its `delete_epoch`. Every key of `own` that is missing in
+/// `later` needs a deletion. If more keys are missing than deletions were counted, the histories
+/// differ. Returns `true` if this test can't decide.
 pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     // Keys in an external keystore are not part of the state, so they can't be compared.
     let stores_keys = |state: &State| state.key_location() == KeyLocation::InCluster;
@@ -328,11 +328,11 @@ impl LogHistory {
     }
 
     /// Checks a Raft snapshot from the leader for conflicts with this node's log. `last` is the
-    /// snapshot's last entry, and `leaders` is its leader history. `is_successor` is true if the
-    /// snapshot could be a later version of this node's state.
+    /// snapshot's last entry, and `snapshot_leaders` is its leader history. `is_successor` is true
+    /// if the snapshot could be a later version of this node's state.
     ///
-    /// If there is no conflict, remembers `leaders`, which becomes this node's leader history once
-    /// the snapshot has replaced the log.
+    /// If there is no conflict, remembers `snapshot_leaders`, which becomes this node's leader
+    /// history once the snapshot has replaced the log.
     ///
     /// # Errors
     ///
@@ -342,7 +342,7 @@ impl LogHistory {
         vote: &Vote,
         last: LogId,
         is_successor: bool,
-        leaders: LeaderHistory,
+        snapshot_leaders: LeaderHistory,
     ) -> Result<(), Contradiction> {
         let mut state = self.lock_state();
         // The sender is a former leader, so Raft rejects the snapshot anyway.
@@ -350,22 +350,17 @@ impl LogHistory {
             return Ok(());
         }
 
-        if let Some(own) = state.committed {
-            // A snapshot that reaches the index of the committed entry `own` must include that
-            // entry. It can't if its last entry is from an earlier leader than `own`.
-            let must_include_own = own.index <= last.index;
-            let ends_with_earlier_leader = own.leader_id > last.leader_id;
-            // Comparing the two leader histories shows whether the snapshot's log, which ends at
-            // `last`, has `own` or another entry at that index. `None` means that it can't tell.
-            let contains_own = leaders.contains_entry(own, &state.leaders, last);
-            let lacks_own = ends_with_earlier_leader || contains_own == Some(false);
-            if !is_successor || (must_include_own && lacks_own) {
-                return Err(Contradiction { own, theirs: last });
-            }
+        if let Some(committed) = state.committed
+            && (!is_successor || state.snapshot_lacks_entry(committed, last, &snapshot_leaders))
+        {
+            return Err(Contradiction {
+                own: committed,
+                theirs: last,
+            });
         }
 
-        state.compare(last, None)?;
-        state.accepted = Some((last, leaders));
+        state.compare(last, /* fingerprint */ None)?;
+        state.accepted = Some((last, snapshot_leaders));
         Ok(())
     }
 
@@ -411,6 +406,27 @@ impl HistoryState {
             // snapshot. Raft treats such an entry as present if its index is committed.
             None => next_index(Some(before)) <= next_index(self.committed),
         }
+    }
+
+    /// Returns whether a Raft snapshot certainly has another entry in place of this node's entry
+    /// `committed`. The snapshot ends with the entry `snapshot_last`.
+    fn snapshot_lacks_entry(
+        &self,
+        committed: LogId,
+        snapshot_last: LogId,
+        snapshot_leaders: &LeaderHistory,
+    ) -> bool {
+        // A snapshot that ends before the entry says nothing about it.
+        if snapshot_last.index < committed.index {
+            return false;
+        }
+        // Leader IDs ascend along a log, so no entry of an earlier leader can follow `committed`.
+        if snapshot_last.leader_id < committed.leader_id {
+            return true;
+        }
+
+        // The result is `None` if the snapshot's history doesn't reach back far enough to tell.
+        snapshot_leaders.contains_entry(committed, &self.leaders, snapshot_last) == Some(false)
     }
 
     /// Checks that the leader's entry `theirs` doesn't conflict with this node's log. `fingerprint`

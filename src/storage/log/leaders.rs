@@ -62,9 +62,8 @@ impl LeaderHistory {
         self.0.truncate(kept);
     }
 
-    /// Returns the leader history up to the log entry `last`. If this history doesn't end with the
-    /// leader of `last` at that point, it doesn't describe the log of `last`, and the result knows
-    /// only that entry.
+    /// Returns the leader history up to the log entry `last`. If `last` is not in this history,
+    /// returns a history of only `last`.
     pub(crate) fn up_to(&self, last: LogId) -> Self {
         let mut leaders = self.clone();
         leaders.truncate_from(last.index.saturating_add(1));
@@ -77,8 +76,8 @@ impl LeaderHistory {
     /// Returns whether the log that this history describes contains `entry`, or `None` if the
     /// history doesn't reach back far enough to tell. `last` is the last entry of this log.
     ///
-    /// `entry` comes from another node's log, whose leader history is `others`.
-    pub(crate) fn contains_entry(&self, entry: LogId, others: &Self, last: LogId) -> Option<bool> {
+    /// `entry` comes from another node's log, whose leader history is `remote`.
+    pub(crate) fn contains_entry(&self, entry: LogId, remote: &Self, last: LogId) -> Option<bool> {
         let oldest = self.0.first()?;
         let Some(position) = self.position_of(entry.leader_id) else {
             // The entry's leader is not listed. Unless the entry is older than the whole list, that
@@ -101,7 +100,7 @@ impl LeaderHistory {
 
         // A leader whose disk was replaced by an older copy may have led in the same term twice, so
         // that its first entry differs between the logs.
-        let has_same_start = others
+        let has_same_start = remote
             .known_start_of(entry.leader_id)
             .is_none_or(|other_start| other_start == start);
         Some(entry.index >= start.index && has_same_start)
@@ -180,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_log_contains_an_entry_within_the_index_range_of_its_leader() {
-        let (theirs, last) = (three_leaders(), log_id(5, 40));
+        let (own, last) = (three_leaders(), log_id(5, 40));
         for (entry, expected) in [
             (log_id(1, 9), Some(true)),
             (log_id(1, 10), Some(false)),
@@ -192,21 +191,22 @@ mod tests {
             (log_id(5, 41), Some(false)),
             (log_id(6, 35), Some(false)),
         ] {
-            let others = LeaderHistory::starting_at(entry);
+            let remote = LeaderHistory::starting_at(entry);
             assert_eq!(
-                theirs.contains_entry(entry, &others, last),
+                own.contains_entry(entry, &remote, last),
                 expected,
                 "{entry}"
             );
         }
 
+        // In the remote log, the leader of term 2 begins at index 12 instead of 10.
         let repeated_term = leaders(&[(1, 0), (2, 12)]);
         assert_eq!(
-            theirs.contains_entry(log_id(2, 15), &repeated_term, last),
+            own.contains_entry(log_id(2, 15), &repeated_term, last),
             Some(false)
         );
         assert_eq!(
-            theirs.contains_entry(log_id(2, 15), &three_leaders(), last),
+            own.contains_entry(log_id(2, 15), &three_leaders(), last),
             Some(true)
         );
     }
@@ -219,18 +219,18 @@ mod tests {
             empty.contains_entry(log_id(1, 1), &three_leaders(), last),
             None
         );
-        let theirs = leaders(&[(2, 20), (5, 30)]);
+        let own = leaders(&[(2, 20), (5, 30)]);
         assert_eq!(
-            theirs.contains_entry(log_id(1, 5), &three_leaders(), last),
+            own.contains_entry(log_id(1, 5), &three_leaders(), last),
             None
         );
         assert_eq!(
-            theirs.contains_entry(log_id(1, 25), &three_leaders(), last),
+            own.contains_entry(log_id(1, 25), &three_leaders(), last),
             Some(false)
         );
         // The oldest known leader may have entries before the first known one.
         assert_eq!(
-            theirs.contains_entry(log_id(2, 15), &three_leaders(), last),
+            own.contains_entry(log_id(2, 15), &three_leaders(), last),
             Some(true)
         );
     }

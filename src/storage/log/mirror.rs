@@ -9,12 +9,15 @@
 //! acknowledged. The mirror is only synced when the storage is closed, so a power cut can remove
 //! its end. Each start writes a new mirror.
 //!
-//! The files are `<dir>/db/mirror-<number>`. They are in the database's directory, so that every
-//! release removes them when it replaces the database to erase old records. A file is a sequence of
-//! records:
+//! The files are `<dir>/db/mirror-<number>`, in the database's directory. To erase deleted keys
+//! from the disk, a node replaces that whole directory. The mirror's copies of those keys then go
+//! too, even under an older release that doesn't know the mirror.
+//!
+//! A file is a sequence of records. The checksum is the start of the SHA-256 of the record's other
+//! fields:
 //!
 //! ```text
-//! kind (1) ‖ length of the content (4, big endian) ‖ content ‖ first 16 bytes of the SHA-256 of all before
+//! kind (1) ‖ length of the content (4, big endian) ‖ content ‖ checksum (16)
 //! ```
 
 mod content;
@@ -64,7 +67,7 @@ struct MirrorFile {
     number: u64,
     file: File,
     /// One more than the highest log index in the file.
-    end: u64,
+    next_index: u64,
 }
 
 impl LogMirror {
@@ -144,14 +147,14 @@ impl LogMirror {
         self.append(&records);
     }
 
-    /// Frees space after Raft has purged the log up to index `end`: begins a new file, and removes
-    /// the files that have only purged entries.
-    ///
-    /// The newest of those files is kept, because it has the entries after the previous Raft
-    /// snapshot. A rebuild needs them if it must start from that snapshot: the newer snapshot may
-    /// be corrupted, or missing in a copy of the data directory that was made at this moment.
+    /// Frees space after Raft has purged the log up to and including the index `last_purged`.
+    /// Begins a new file. Of the files that have only purged entries, removes all but the newest.
     /// Blocks.
-    pub(crate) fn purge_up_to(&self, end: u64) {
+    ///
+    /// The kept file has the entries after the previous Raft snapshot. A rebuild needs them if it
+    /// must start from that snapshot: the newer snapshot may be corrupted, or missing in a copy of
+    /// the data directory that was made at this moment.
+    pub(crate) fn purge_up_to(&self, last_purged: u64) {
         self.change(|files| {
             let mut next = self.create_file(files.current.number + 1)?;
             let mut records = MirrorRecords::default();
@@ -163,9 +166,12 @@ impl LogMirror {
             let finished = std::mem::replace(&mut files.current, next);
             files.earlier.push_back(finished);
 
-            let is_purged = |file: &&MirrorFile| file.end <= end.saturating_add(1);
+            let first_unpurged = last_purged.saturating_add(1);
+            let is_purged = |file: &&MirrorFile| file.next_index <= first_unpurged;
             let purged_count = files.earlier.iter().take_while(is_purged).count();
-            for oldest in files.earlier.drain(..purged_count.saturating_sub(1)) {
+            // Keep the newest purged file.
+            let removable_count = purged_count.saturating_sub(1);
+            for oldest in files.earlier.drain(..removable_count) {
                 std::fs::remove_file(file_path(&self.directory, oldest.number))?;
             }
             Ok(())
@@ -234,7 +240,7 @@ impl LogMirror {
         Ok(MirrorFile {
             number,
             file,
-            end: 0,
+            next_index: 0,
         })
     }
 
@@ -252,7 +258,7 @@ impl LogMirror {
 
 impl MirrorFile {
     fn append(&mut self, records: &MirrorRecords) -> io::Result<()> {
-        self.end = self.end.max(records.end());
+        self.next_index = self.next_index.max(records.end());
         self.file.write_all(records.bytes())
     }
 }

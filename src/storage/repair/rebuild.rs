@@ -57,7 +57,7 @@ impl IntactData {
             base,
             entries: BTreeMap::new(),
             required: witness.record(),
-            doubt: mirror.doubt,
+            doubt: mirror.describe_doubt(),
         };
         // In this file's comparisons of `Option`s, `None` is older than any vote or log ID.
         if mirror.vote < data.required.vote {

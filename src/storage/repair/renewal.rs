@@ -14,12 +14,15 @@
 //! which has every acknowledged write. The next start removes the other database after reading the
 //! current one.
 //!
-//! *Old* or *obsolete records* are permanently deleted keys, and records encrypted with a root key
-//! that a rotation has replaced. The *cleanup mark* (`storage::repair::clean_mark`) records that a
-//! renewal has erased them. The state is in a numbered table, and the number is its *generation*.
-//! Only the *state thread* writes that table. The *log mirror* is a second copy of the log, in
-//! plain files in the database's directory. Calls of `reached(Step::…)` do nothing in a server.
-//! They let tests stop between two steps.
+//! Terms:
+//!
+//! - *Old records* are permanently deleted keys, and records encrypted with a replaced root key.
+//! - The *cleanup mark* (`storage::repair::clean_mark`) records that a renewal has erased them.
+//! - The *generation* is the number of the table that holds the state.
+//! - The *state thread* is the only thread that writes that table.
+//! - The *log mirror* is a second copy of the log, in plain files in the database's directory.
+//!
+//! Calls of `reached(Step::…)` let tests stop between two steps. They do nothing in a server.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -83,15 +86,27 @@ pub struct Renewal {
     storage: StorageHandle,
     /// Root key that encrypts all records in the copied state.
     root: RootKeyInfo,
-    /// Number of key purges (permanent deletions) when copying began, for the new cleanup mark.
-    /// `None` if the database had no old records, as when it is renewed only to shrink it. The
-    /// existing mark is then copied unchanged.
-    purges: Option<u64>,
+    /// Content for a new cleanup mark. `None` keeps the existing mark: the database has no old
+    /// records, and is only renewed to shrink it.
+    new_mark: Option<NewMark>,
     /// Last applied log entry when copying began. Raft snapshots and log entries up to this one may
-    /// contain obsolete records.
+    /// contain old records.
     applied_at_start: Option<LogId>,
     copy: StateCopy,
     /// Collects the state changes that are written to the old database after copying began.
+    changes: ChangeSubscription,
+}
+
+/// What a new cleanup mark records about the state at the start of the renewal.
+#[derive(Clone, Copy)]
+struct NewMark {
+    /// Number of times that the cluster had been asked to erase deleted keys from its disks.
+    erasure_count: u64,
+}
+
+/// The state that a renewal copies, and a subscription to all changes that follow it.
+struct StartingPoint {
+    written: LastWrittenStateInfo,
     changes: ChangeSubscription,
 }
 
@@ -119,7 +134,7 @@ struct RemainingData {
 enum Preparation {
     /// The swap can be tried.
     Ready(Renewal),
-    /// The newest Raft snapshot is older than the renewal, so it may have obsolete records.
+    /// The newest Raft snapshot is older than the renewal, so it may have old records.
     SnapshotTooOld(Renewal),
 }
 
@@ -127,7 +142,7 @@ enum Preparation {
 enum SwapOutcome {
     /// The new database is in use.
     Swapped,
-    /// The log still has obsolete records, or is too large. The renewal can try again later.
+    /// The log still has old records, or is too large. The renewal can try again later.
     TooEarly(Box<Renewal>),
     /// The renewal has failed, and the old database stays in use.
     Failed(RenewalError),
@@ -142,25 +157,30 @@ impl StorageHandle {
     /// [`RenewalError`] if the copy can't be made. The current database is unchanged.
     pub async fn begin_renewal(&self) -> Result<Renewal, RenewalError> {
         // The change that triggered the renewal may not be stored yet.
-        self.writer.store().await?;
+        self.state_writer.store().await?;
 
-        let writer = self.writer.clone();
+        let writer = self.state_writer.clone();
         let change_recorder = self.disk.change_recorder().clone();
-        let subscription = self
+        let start_job = self
             .disk
             .read_on_state_thread("copy the state", move |tables| {
+                // Two generations mean that a Raft snapshot is being installed.
+                if tables.state_generations().len() != 1 {
+                    return Ok(None);
+                }
                 // No state write runs concurrently on this thread, so the subscription gets exactly
-                // the changes that follow the stored state. Two generations mean that a Raft
-                // snapshot is being installed.
-                let is_installing = tables.state_generations().len() != 1;
-                Ok((!is_installing).then(|| (writer.stored(), change_recorder.subscribe())))
+                // the changes that follow the written state.
+                Ok(Some(StartingPoint {
+                    written: writer.last_written(),
+                    changes: change_recorder.subscribe(),
+                }))
             });
-        let (stored, changes) = subscription.await?.ok_or(RenewalError::Busy)?;
+        let StartingPoint { written, changes } = start_job.await?.ok_or(RenewalError::Busy)?;
 
         let LastWrittenStateInfo {
             generation,
             applied,
-        } = stored;
+        } = written;
         // The state has several root keys during a rotation.
         let [root] = applied.state.roots() else {
             return Err(RenewalError::Busy);
@@ -176,7 +196,9 @@ impl StorageHandle {
             // The job can only fail with a `DbError`, so a `RenewalError` is returned inside `Ok`.
             Ok(copy.map(|copy| Renewal {
                 applied_at_start: applied.last_applied,
-                purges: has_old_records.then(|| applied.state.purge_count()),
+                new_mark: has_old_records.then(|| NewMark {
+                    erasure_count: applied.state.purge_count(),
+                }),
                 storage,
                 root,
                 copy,
@@ -271,7 +293,7 @@ impl Renewal {
 
     /// Does the work that needs no exclusive access, so that the swap blocks writes for less time.
     fn prepare_swap(mut self) -> Result<Preparation, RenewalError> {
-        // Remove the older Raft snapshots, which may have obsolete records. This does nothing
+        // Remove the older Raft snapshots, which may have old records. This does nothing
         // unless the newest snapshot includes `applied_at_start`.
         let snapshots = &self.storage.snapshot_store;
         let is_snapshot_new_enough = snapshots.remove_replaced(self.applied_at_start)?;
@@ -333,7 +355,7 @@ impl Renewal {
     /// Reads the data that the new database still lacks, and takes the recorded state changes. The
     /// caller must have exclusive access to `db`.
     ///
-    /// Returns `None` if the log still contains obsolete records, or is too large to copy while
+    /// Returns `None` if the log still contains old records, or is too large to copy while
     /// writes are blocked. The recorded changes are then left for the next attempt.
     fn collect_remaining_data(
         &self,
@@ -347,9 +369,11 @@ impl Renewal {
         }
 
         let purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
-        // The entries that were applied before the renewal began may have obsolete records, so they
-        // must be purged first. The last of them may remain: the node tries to keep one entry, with
-        // which it can detect a leader whose log diverges.
+        // The entries that were applied before the renewal began may have old records, so they must
+        // be purged from the log first.
+        //
+        // One exception is the last of them, which the node keeps to detect a leader whose log
+        // diverges. The loop below checks that this entry uses no replaced root key.
         let unpurged_old_entries =
             next_index(self.applied_at_start).saturating_sub(next_index(purged));
         if unpurged_old_entries > 1 {
@@ -361,11 +385,11 @@ impl Renewal {
         // Skip purged entries, which may not have been deleted yet.
         for stored in entries_after(tables, purged)? {
             let (key, value) = stored?;
-            let oldest = oldest_epoch(&parse_entry(&key, &value)?);
+            // An epoch is the sequence number of a root key.
+            let has_replaced_root_key = oldest_epoch(&parse_entry(&key, &value)?)
+                .is_some_and(|epoch| epoch < self.root.epoch);
             log_bytes += value.len();
-            if oldest.is_some_and(|oldest| oldest < self.root.epoch)
-                || log_bytes > RENEWAL_LOG_BYTES_MAX
-            {
+            if has_replaced_root_key || log_bytes > RENEWAL_LOG_BYTES_MAX {
                 return Ok(None);
             }
             log.push((key, value));
@@ -381,11 +405,11 @@ impl Renewal {
             log,
             meta: meta?,
             changes: self.changes.take(),
-            applied: self.storage.writer.stored().applied,
-            mark: self.purges.map(|purges| LastCleanupRecord {
+            applied: self.storage.state_writer.last_written().applied,
+            mark: self.new_mark.map(|new_mark| LastCleanupRecord {
                 epoch: self.root.epoch,
                 key_id: self.root.key_id,
-                purges,
+                purges: new_mark.erasure_count,
                 left: leftover_paths,
             }),
         }))

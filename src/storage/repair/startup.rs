@@ -169,10 +169,10 @@ fn verify(
 /// Rebuilds the database if `error` may be caused by corruption, and returns a description of what
 /// happened.
 ///
-/// Corrupted bytes can look like the data of a newer release, so such an error also leads to a
-/// rebuild, but only if the rebuild loses nothing. Data that really is newer is never overwritten:
-/// this release can't read it in the log mirror or the Raft snapshot either, so the rebuild would
-/// lose it, and is refused.
+/// After [`OpenError::Newer`], the database is rebuilt only if nothing is lost. The attempt is
+/// worthwhile, because corrupted bytes can look like the data of a newer release. It is also safe:
+/// data that really is newer is unreadable in the log mirror and the Raft snapshot too, and
+/// therefore counts as lost.
 fn rebuild(
     mut error: OpenError,
     engine: &Arc<dyn Engine>,
@@ -197,17 +197,19 @@ fn rebuild(
         data.add_from_database(&**engine, dir);
     }
 
-    // Rebuild if nothing is missing. Otherwise rebuild only with `OnDataLoss::Continue`, and only
-    // if the data is not from a newer release and some of it is usable.
-    let effect = match data.missing() {
-        None => "nothing is lost".to_owned(),
-        Some(_) if may_be_newer => return Err(error),
-        Some(missing) if on_loss == OnDataLoss::Continue && data.last().is_some() => missing,
-        Some(missing) => {
+    let missing = data.missing();
+    if let Some(missing) = &missing {
+        if may_be_newer {
+            return Err(error);
+        }
+
+        let has_usable_data = data.last().is_some();
+        let may_rebuild = on_loss == OnDataLoss::Continue && has_usable_data;
+        if !may_rebuild {
             *reason = format!("{reason}; it can't be rebuilt: {missing}");
             return Err(error);
         }
-    };
+    }
 
     let replaced = data
         .rebuild(Arc::clone(engine), dir, witness)
@@ -217,6 +219,7 @@ fn rebuild(
             is_disk_full: failure.is_disk_full(),
         })?;
 
+    let effect = missing.as_deref().unwrap_or("nothing is lost");
     let damage = format!("the database is corrupted ({reason}); {effect}");
     tracing::error!(
         corrupted = %replaced.display(),

@@ -71,7 +71,9 @@ impl AppliedState {
         let mut changes = RecordChanges::default();
         let reply = self.apply_one(entry, &mut changes)?;
 
-        // The database write also reads the old records, so add their size to that of the new ones.
+        // The limit of a batch covers both the new records and the old ones, which the write reads
+        // to update the checksum. This estimate misses records that are overwritten in place, but
+        // `store_changes` checks the exact size again.
         let shrunk_by = bytes_before.saturating_sub(self.state.stored_size().bytes);
         changes.add_old_record_bytes(shrunk_by, estimated_moved_bytes);
 
@@ -138,8 +140,10 @@ impl RecordChanges {
     fn add_old_record_bytes(&mut self, shrunk_by: u64, estimated_moved_bytes: usize) {
         // A size that overflows `usize` counts as a full batch.
         let deleted_bytes = usize::try_from(shrunk_by).unwrap_or(DB_BATCH_BYTES);
-        // Moved records, such as the versions of a removed key, don't shrink the state, so their
-        // size is an estimate. Limit it to the new records: a rejected proposal has moved nothing.
+        // A move deletes a record and writes it under a new ID, as the removal of a key does with
+        // its versions. That doesn't shrink the state, so the caller estimates the size beforehand.
+        // The estimate is too high if the change was rejected: no more can have moved than was
+        // written.
         let moved_bytes = estimated_moved_bytes.min(self.bytes);
         self.bytes += deleted_bytes + moved_bytes;
     }

@@ -32,10 +32,9 @@ const POSITION: &[u8] = &[0];
 /// needs about eight times this amount of memory for a batch.
 const ATOMIC_CHANGE_BYTES: u64 = 6 << 20;
 
-/// A larger state allows larger atomic batches: the state's predicted peak memory, divided by this
-/// number, is added to [`ATOMIC_CHANGE_BYTES`]. That memory is available, because the prediction
-/// includes a reserve for reading a snapshot, and a batch may use a part of the reserve.
-const STATE_PER_ATOMIC_CHANGE: u64 = 32;
+/// A batch may exceed [`ATOMIC_CHANGE_BYTES`] by the state's estimated peak memory divided by this
+/// number. The batch borrows that space from the memory that is reserved for reading a snapshot.
+const PEAK_MEMORY_DIVISOR: u64 = 32;
 
 /// Bytes that are counted for each changed record, in addition to its values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
@@ -236,7 +235,7 @@ pub(crate) fn store_all(
     for (id, value) in applied.state.records() {
         let id = id.to_bytes();
         // The table is empty, so there is no old value with parts to remove.
-        batch.put_without_lookup(0, &id, &value)?;
+        batch.put_without_lookup(/* old parts */ 0, &id, &value)?;
         tally.add(&id, &value);
         if batch.bytes() >= DB_BATCH_BYTES {
             table.apply_non_atomically(std::mem::take(&mut batch))?;
@@ -269,8 +268,8 @@ pub(crate) fn store_changes(
 
     let mut batch = Batch::default();
     let mut replaced_bytes = 0;
-    // Read the checksum from the table instead of caching it: a renewal may have replaced the
-    // database since the last write.
+    // Read the checksum from the table instead of caching it: the database may have been rewritten
+    // into a new copy since the last write.
     let mut tally = position(&table)?.tally;
     for (id, value) in records {
         let old_bytes = change_record(&mut batch, &table, &mut tally, id, value.as_deref())?;
@@ -289,7 +288,7 @@ pub(crate) fn store_changes(
 
 /// Returns the most bytes of old and new records that one atomic batch may have.
 pub(super) fn atomic_bytes_max(state: &State) -> u64 {
-    ATOMIC_CHANGE_BYTES + state.peak_memory_bytes() / STATE_PER_ATOMIC_CHANGE
+    ATOMIC_CHANGE_BYTES + state.peak_memory_bytes() / PEAK_MEMORY_DIVISOR
 }
 
 /// Returns whether [`store_changes`] may write the whole `state` again to store `entry`.

@@ -1,7 +1,7 @@
 //! Persists the applied state, so that a start doesn't have to replay the whole log.
 //!
 //! Each generation of the state has a table `state-<n>`: record ID → record (both defined in
-//! `state_machine`), and the position under key 0. `meta/generation` names the current generation.
+//! `state_machine`), and the position under key 0. `meta/generation` names the active generation.
 //! Each batch holds the changes of some entries together with the position after them, so the table
 //! is always consistent.
 //!
@@ -10,11 +10,12 @@
 //! small changes within [`STATE_WRITE_PAUSE`] are written as one batch.
 //!
 //! A Raft snapshot, or an entry that is too large for one batch, goes to a new generation, which a
-//! single write then makes current. A crash leaves either the old or the new state, never a
+//! single write then makes active. A crash leaves either the old or the new state, never a
 //! mixture.
 //!
 //! The writes run on the *state thread*, which is separate from the thread that writes the log.
-//! Calls of `reached(Step::…)` do nothing in a server. They let tests stop between two steps.
+//! Calls of `reached(Step::…)` do nothing in a server. They let tests stop between two steps. In
+//! the names of the steps, a *tree* is a table, and the *flip* is the switch to the new generation.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::db::disk::Disk;
 use crate::error::DbError;
 use crate::hooks::Step;
 use crate::log::table::{encode, next_index, put};
-use crate::state::applied::{AppliedState, RecordChanges};
+use crate::state::applied::{AppliedState, EncodedChange, RecordChanges};
 use crate::state::table::{GENERATION, LoadedState, store_all, store_changes};
 
 /// Maximum delay between applying a Raft log entry and writing the state machine to disk. After a
@@ -84,7 +85,7 @@ impl StateWriter {
 
     /// Returns the state last written to the database. All writes run on the state thread, so the
     /// result can't go stale for a caller on that thread.
-    pub(crate) fn stored(&self) -> LastWrittenStateInfo {
+    pub(crate) fn last_written(&self) -> LastWrittenStateInfo {
         self.0.stored().clone()
     }
 
@@ -166,10 +167,12 @@ impl StateWriter {
         .await?;
         disk.reached(Step::InstallTreeWritten);
 
-        // The new table must be durable before it becomes the active one.
+        // The new table must be durable before it becomes the active one. `barrier` waits for an
+        // fsync of all earlier writes.
         disk.barrier().await?;
         disk.reached(Step::InstallTreeSynced);
 
+        // Switch to the new table.
         let encoded = encode("the generation of the state", &generation)?;
         let job_disk = disk.clone();
         disk.write_durably(move |tables| {
@@ -218,18 +221,16 @@ impl Shared {
         };
 
         let old_generation = self.stored().generation;
+        // `None` means that the changes are too large for one batch.
         let records = changes.into_records();
         let generation = store_changes(tables, old_generation, records.as_deref(), &applied)?;
 
-        // A renewal, which copies the database while the node runs, needs these changes too.
-        // Forward them only after they are stored. Otherwise its copy could have changes beyond the
-        // log position that it stores, and a start would apply them twice. If the generation has
-        // changed, nothing is forwarded: the renewal notices that, and starts again.
-        if generation == old_generation {
-            let recorder = self.disk.change_recorder();
-            for (id, value) in records.iter().flatten() {
-                recorder.record_change(id, value.as_deref());
-            }
+        // For a large change, `store_changes` has written the whole state to a new generation. A
+        // renewal notices that and starts again, so it needs no record of the changes.
+        if generation == old_generation
+            && let Some(records) = &records
+        {
+            self.record_for_renewal(records);
         }
 
         *self.stored() = LastWrittenStateInfo {
@@ -238,6 +239,17 @@ impl Shared {
         };
         self.disk.reached(Step::Applied);
         Ok(())
+    }
+
+    /// Records changes for a *renewal*, which copies the database while the node runs.
+    ///
+    /// Call this only after the changes are stored. Otherwise the copy could have changes beyond
+    /// its log position, and a start would apply them twice.
+    fn record_for_renewal(&self, records: &[EncodedChange]) {
+        let recorder = self.disk.change_recorder();
+        for (id, value) in records {
+            recorder.record_change(id, value.as_deref());
+        }
     }
 
     // Poisoning is harmless: each change is a single assignment.

@@ -149,24 +149,27 @@ async fn a_database_that_cannot_be_rebuilt_is_left_unchanged() {
         let files = || ["", "db", "snapshots"].map(|name| files_in(&path.join(name)));
         let corrupted = files();
 
-        // The storage opens if the byte was unused. Otherwise the closure checks the refusal.
-        let storage = Storage::open(&path, Arc::new(NoopDiskHooks)).unwrap_or_else(|error| {
-            let text = error.to_string();
-            // Wrong bytes from sled can look like the data of a newer release.
-            if !matches!(error, OpenError::Newer { .. }) {
-                assert!(
-                    text.contains("log entries 120 to 199 are missing"),
-                    "{text}"
-                );
-                assert!(text.contains("--save FILE"), "{text}");
-            }
-            assert!(files() == corrupted, "{number}: the files have changed");
-            refusal_count += 1;
+        let storage = match Storage::open(&path, Arc::new(NoopDiskHooks)) {
+            // The inverted byte was unused.
+            Ok(storage) => storage,
+            Err(error) => {
+                refusal_count += 1;
+                let text = error.to_string();
+                // Wrong bytes from sled can look like the data of a newer release.
+                if !matches!(error, OpenError::Newer { .. }) {
+                    assert!(
+                        text.contains("log entries 120 to 199 are missing"),
+                        "{text}"
+                    );
+                    assert!(text.contains("--save FILE"), "{text}");
+                }
+                assert!(files() == corrupted, "{number}: the files have changed");
 
-            // Undo the corruption. The refusal must have left a database that is complete again.
-            invert_byte(&path.join("db/db"), number, 8);
-            open(&path)
-        });
+                // Undo the corruption. The database must then be complete again.
+                invert_byte(&path.join("db/db"), number, 8);
+                open(&path)
+            }
+        };
         assert_complete(storage, &before).await;
     }
 
@@ -351,16 +354,19 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
         std::fs::write(file, bytes).expect("written");
     }
     // The first start finds the outdated mirror and replaces it, so the second finds a current one.
+    // An outdated mirror counts as the sign of an older release, which doesn't update the mirror.
     for is_outdated in [true, false] {
         let storage = open(path);
         assert_eq!(storage.handle.was_used_by_older_release(), is_outdated);
         assert_complete(storage, &before).await;
     }
 
+    // A corrupted mirror causes no rebuild of the intact database.
     invert_middle_byte(&mirror_files(path)[0]);
     assert_complete(open(path), &before).await;
     assert!(!path.join("before-recovery").exists());
 
+    // That start has rewritten the mirror: it is now good enough to rebuild a lost database.
     empty_data_file(path);
     assert_complete(open(path), &before).await;
 }

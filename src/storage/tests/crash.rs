@@ -82,6 +82,8 @@ impl PowerLossSimulator {
             _ => Survivors::OnlyLength,
         };
         let mut surviving = self.durable.clone();
+        // A partly durable truncation is not simulated: a file that has shrunk since the last fsync
+        // gets its synced content back.
         let has_shrunk = current.len() < surviving.len();
         if matches!(survivors, Survivors::Nothing) || has_shrunk {
             return surviving;
@@ -127,7 +129,9 @@ struct CrashHooks {
 }
 
 impl DiskHooks for CrashHooks {
-    /// Returns no boot ID, so that a rebuild of the database can't hide what a copy has lost.
+    /// Returns no boot ID. After a crash, the storage rebuilds a damaged database from its second
+    /// copy of the log only if the boot ID is unchanged. Such a rebuild would hide the losses that
+    /// these tests look for.
     fn boot_id(&self) -> Option<String> {
         None
     }
@@ -172,8 +176,17 @@ impl CrashHooks {
         Self::create(folder, None)
     }
 
-    /// Simulates power losses. If `ignores_fsyncs` is set, fsyncs have no effect.
-    fn with_power_loss(folder: &Path, ignores_fsyncs: bool) -> Arc<Self> {
+    /// Simulates power losses, which keep all synced data.
+    fn with_power_loss(folder: &Path) -> Arc<Self> {
+        Self::with_simulator(folder, /* ignores_fsyncs */ false)
+    }
+
+    /// Simulates power losses on a disk on which fsyncs have no effect.
+    fn with_power_loss_ignoring_fsyncs(folder: &Path) -> Arc<Self> {
+        Self::with_simulator(folder, /* ignores_fsyncs */ true)
+    }
+
+    fn with_simulator(folder: &Path, ignores_fsyncs: bool) -> Arc<Self> {
         let power = PowerLossSimulator {
             ignores_fsyncs,
             random: 0x9e37_79b9_7f4a_7c15,
@@ -326,7 +339,7 @@ async fn a_crash_at_any_step_of_the_log_loses_nothing_acknowledged() {
 #[tokio::test]
 async fn a_loss_of_power_at_any_step_of_the_log_loses_nothing_acknowledged() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = CrashHooks::with_power_loss(folder.path(), false);
+    let crashes = CrashHooks::with_power_loss(folder.path());
     let states = write_a_log(&crashes).await;
     check_all(&crashes, &states, &STEPS_OF_THE_LOG).await;
 }
@@ -336,7 +349,7 @@ async fn a_loss_of_power_at_any_step_of_the_log_loses_nothing_acknowledged() {
 #[tokio::test]
 async fn without_fsyncs_a_loss_of_power_loses_what_was_acknowledged() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = CrashHooks::with_power_loss(folder.path(), true);
+    let crashes = CrashHooks::with_power_loss_ignoring_fsyncs(folder.path());
     let states = Arc::new(write_a_log(&crashes).await);
     let copies = std::mem::take(&mut *crashes.copies.lock().expect("lock"));
     let (copy_count, mut loss_count) = (copies.len(), 0);
@@ -435,7 +448,7 @@ async fn a_crash_at_any_step_of_a_renewal_leaves_one_whole_database() {
 #[tokio::test]
 async fn a_loss_of_power_at_any_step_of_a_renewal_leaves_one_whole_database() {
     let folder = tempfile::tempdir().expect("folder");
-    let crashes = CrashHooks::with_power_loss(folder.path(), false);
+    let crashes = CrashHooks::with_power_loss(folder.path());
     let states = renew_a_database(&crashes).await;
     check_all(&crashes, &states, &STEPS_OF_A_RENEWAL).await;
 }
@@ -526,7 +539,9 @@ async fn a_kill_before_the_state_is_written_loses_nothing() {
     let killed = folder.path().join("killed");
     copy_directory(&folder.path().join("node"), &killed);
     let mut restarted = open(&killed);
-    // The state must be current before Raft runs, or the node could request a retired root key.
+    // The state must be current even before Raft runs. A starting node looks up in the state which
+    // root keys (the keys that encrypt stored keys) it needs, and a stale state could name a
+    // retired one.
     assert_eq!(content(&mut restarted).await, before);
     let mut initial = StorageHelper::new(&mut restarted.log, &mut restarted.state);
     initial.get_initial_state().await.map(drop).expect("start");

@@ -243,7 +243,9 @@ async fn recovery_leftovers_do_not_prevent_a_start() {
     let folder = tempfile::tempdir().expect("folder");
     let storage = open(folder.path());
     storage.handle.close().await.expect("close");
-    // Removing a file as a directory fails, like removing a directory that belongs to root.
+
+    // A start tries to delete the leftover directory `recovery`, which may fail if it belongs to
+    // root. A plain file of that name makes the deletion fail too.
     std::fs::write(folder.path().join("recovery"), "").expect("written");
     drop(open(folder.path()));
 }
@@ -372,7 +374,8 @@ impl DiskHooks for DeletionCounter {
     }
 }
 
-/// Raft is blocked during a purge, and a renewal of the database makes it purge twice in a row.
+/// A purge of the log blocks Raft, so the purged entries are deleted in the background. Two purges
+/// can follow each other directly, for example while the database is being rewritten.
 #[tokio::test]
 async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
     let folder = tempfile::tempdir().expect("folder");
@@ -382,6 +385,8 @@ async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
         log_id: log_id(1, index),
         payload: EntryPayload::Blank,
     };
+
+    // Use so many entries that their deletion is still running when the second purge returns.
     commit(&mut storage, (0..3000).map(blank).collect()).await;
     storage.log.purge(log_id(1, 2900)).await.expect("purge");
     storage.log.purge(log_id(1, 2950)).await.expect("purge");
@@ -396,19 +401,26 @@ async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
     assert_eq!(remaining.len(), 49);
 }
 
-/// sled would store larger pages in separate blob files, which are never synced.
+/// sled stores a page above 128 KiB in a separate blob file, which is never synced. A page holds up
+/// to 17 adjacent values, so the storage must split large values into parts.
 #[tokio::test]
 async fn sled_creates_no_blob_files() {
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());
 
-    for index in 0..120 {
-        let name = format!("key-{}", index % 40);
+    // Without splitting, 17 values of this size would exceed the limit of a page.
+    const KEY_BYTES: usize = 15 << 10;
+    // Both the log and the state get enough values to fill several pages.
+    const ENTRY_COUNT: u64 = 120;
+    const KEY_COUNT: u64 = 40;
+
+    for index in 0..ENTRY_COUNT {
+        let name = format!("key-{}", index % KEY_COUNT);
         let payload = command(
             index,
             Op::CreateKey {
                 name,
-                record: key(15 << 10),
+                record: key(KEY_BYTES),
             },
         );
         let log_id = log_id(1, index);
@@ -428,7 +440,8 @@ async fn sled_creates_no_blob_files() {
         };
         storage.state.apply(applied).await.expect("apply");
     }
-    assert_eq!(storage.handle.applied().load().state.counts().keys, 40);
+    let key_count = storage.handle.applied().load().state.counts().keys;
+    assert_eq!(key_count as u64, KEY_COUNT);
 
     storage.log.purge(log_id(1, 100)).await.expect("purge");
     storage.handle.close().await.expect("close");

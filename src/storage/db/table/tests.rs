@@ -64,6 +64,8 @@ fn overwriting_with_a_shorter_value_removes_the_extra_parts() {
 #[test]
 fn a_key_does_not_collide_with_its_prefix() {
     let (_folder, _db, table) = table();
+    // A part is stored under its key and a two-byte part number. So `a\0\0` and `a\0\x01` look like
+    // the parts 0 and 1 of the key `a`.
     let keys: [&[u8]; 5] = [b"", b"a", b"a\0\0", b"a\0\x01", b"ab"];
     for key in keys {
         put(&table, key, &[value(9000), key.to_vec()].concat());
@@ -80,8 +82,11 @@ fn a_key_does_not_collide_with_its_prefix() {
 fn a_missing_part_is_reported_as_corruption() {
     let (_folder, db, table) = table();
     let tree = db.open_tree("t").expect("tree");
+    // A value of 10,000 bytes has three parts. Remove each of them in turn.
     for missing in 0..3 {
         put(&table, b"key", &value(10_000));
+        // This key sorts directly after `key`. The scan must not take its parts for the missing
+        // one.
         put(&table, b"kez", &value(10_000));
         let removed = stored_key(b"key", missing).expect("key");
         tree.remove(removed).expect("remove");
@@ -91,7 +96,8 @@ fn a_missing_part_is_reported_as_corruption() {
     }
 }
 
-/// sled has one lock for all databases of the process.
+/// An atomic batch takes a lock that all sled databases of the process share. A large non-atomic
+/// write must not hold that lock, or small writes to another database would wait for it.
 #[test]
 #[ignore = "needs an idle machine, because it bounds real time"]
 fn timed_non_atomic_changes_do_not_block_other_databases() {
@@ -114,6 +120,8 @@ fn timed_non_atomic_changes_do_not_block_other_databases() {
         }
         writer.join().expect("thread").expect("applied");
     });
+
+    // A blocked small write would have waited for nearly the whole large write.
     assert!(longest < started.elapsed() / 2, "{longest:?}");
     assert_eq!(large.scan_all().count(), 4000);
 }

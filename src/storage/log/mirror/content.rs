@@ -18,9 +18,14 @@ use crate::log::table::{parse_entry, parse_index};
 use crate::log::witness::WitnessRecord;
 use crate::types::{LogId, Vote};
 
-const NO_MIRROR: &str = "there is no second copy of the log";
-
-const CORRUPTED: &str = "the second copy of the log is incomplete or corrupted";
+/// Why a mirror may lack the node's latest changes.
+#[derive(Clone, Copy)]
+enum Doubt {
+    NoMirror,
+    Corrupted,
+    /// The mirror wasn't closed before a reboot, so its unsynced end may be lost.
+    Rebooted,
+}
 
 /// The log and the vote of a mirror, up to its first unreadable record. Records are in the order of
 /// the changes, so even an incomplete mirror has a log that the node once had.
@@ -31,7 +36,7 @@ pub(crate) struct MirrorContent {
     /// than the state, so they stay on the disk.
     entries: BTreeMap<u64, (Rc<File>, u64)>,
     /// Why the mirror may lack the node's latest changes, or `None` if it has all of them.
-    pub(crate) doubt: Option<&'static str>,
+    doubt: Option<Doubt>,
 }
 
 /// What the last record of a file says about the rest of the mirror.
@@ -54,12 +59,22 @@ impl MirrorContent {
         content
     }
 
+    /// Describes why the mirror may lack the node's latest changes. Returns `None` if it has all of
+    /// them.
+    pub(crate) fn describe_doubt(&self) -> Option<&'static str> {
+        self.doubt.map(|doubt| match doubt {
+            Doubt::NoMirror => "there is no second copy of the log",
+            Doubt::Corrupted => "the second copy of the log is incomplete or corrupted",
+            Doubt::Rebooted => "the machine was restarted without an orderly stop of this node",
+        })
+    }
+
     /// Reads records until one is unreadable. The error is the reason for [`Self::doubt`].
-    fn read_files(&mut self, directory: &Path, boot_id: Option<&str>) -> Result<(), &'static str> {
+    fn read_files(&mut self, directory: &Path, boot_id: Option<&str>) -> Result<(), Doubt> {
         // A directory that can't be listed counts as one without a mirror.
         let numbers = file_numbers(directory).unwrap_or_default();
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
-            return Err(NO_MIRROR);
+            return Err(Doubt::NoMirror);
         };
 
         // Start with `Continued`, because no file has to announce the first one.
@@ -68,17 +83,17 @@ impl MirrorContent {
         for number in *first..=*last {
             // The previous file must have announced this one.
             if end != FileEnd::Continued {
-                return Err(CORRUPTED);
+                return Err(Doubt::Corrupted);
             }
-            let file = File::open(file_path(directory, number)).map_err(|_| CORRUPTED)?;
+            let file = File::open(file_path(directory, number)).map_err(|_| Doubt::Corrupted)?;
             let file = Rc::new(file);
 
             let mut input = BufReader::new(&*file);
             let mut buffer = Vec::new();
             let mut offset = 0;
             end = FileEnd::Open;
-            while !input.fill_buf().map_err(|_| CORRUPTED)?.is_empty() {
-                match record::read(&mut input, &mut buffer).ok_or(CORRUPTED)? {
+            while !input.fill_buf().map_err(|_| Doubt::Corrupted)?.is_empty() {
+                match record::read(&mut input, &mut buffer).ok_or(Doubt::Corrupted)? {
                     Record::Entry(index, _) => {
                         // An entry replaces all entries from its index on.
                         self.entries.split_off(&index);
@@ -97,10 +112,8 @@ impl MirrorContent {
 
         match end {
             // The last file announces another one, which is missing.
-            FileEnd::Continued => Err(CORRUPTED),
-            FileEnd::Open if !is_same_boot => {
-                Err("the machine was restarted without an orderly stop of this node")
-            }
+            FileEnd::Continued => Err(Doubt::Corrupted),
+            FileEnd::Open if !is_same_boot => Err(Doubt::Rebooted),
             FileEnd::Open | FileEnd::Closed => Ok(()),
         }
     }
@@ -115,7 +128,7 @@ impl MirrorContent {
             .collect::<Vec<_>>();
 
         if entries.len() < indexes.count() {
-            self.doubt = Some(CORRUPTED);
+            self.doubt = Some(Doubt::Corrupted);
         }
         entries
     }
@@ -132,19 +145,22 @@ impl MirrorContent {
         }
     }
 
-    /// Returns whether a release that writes no mirror has used the directory. Such a release
-    /// leaves no mirror, or an outdated one. It does update the witness file, which records the
-    /// node's vote and last log ID, so an outdated mirror lacks what `witness` has. `purged` is the
-    /// last entry before the log.
+    /// Returns whether an older release, which writes no mirror, has used the directory. The mirror
+    /// is then missing or outdated.
+    ///
+    /// `witness` has the node's latest vote and last log ID, which older releases record too. A
+    /// mirror that lacks either is outdated. `purged` is the last entry that was purged from the
+    /// log.
     pub(crate) fn shows_older_release(
         &self,
         witness: WitnessRecord,
         purged: Option<LogId>,
     ) -> bool {
-        // A mirror that is corrupted, or may have lost its end in a reboot, can lack entries
-        // without any older release. Only a missing mirror is evidence then.
-        if let Some(doubt) = self.doubt {
-            return doubt == NO_MIRROR;
+        match self.doubt {
+            Some(Doubt::NoMirror) => return true,
+            // Such a mirror can lack entries even if no older release has run.
+            Some(Doubt::Corrupted | Doubt::Rebooted) => return false,
+            None => {}
         }
 
         // In the comparisons of `Option`s, `None` is older than any log ID or vote.
