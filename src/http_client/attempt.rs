@@ -1,6 +1,8 @@
 //! Makes a single request attempt against one address. Follows at most one redirect, and limits the
 //! response time and size.
 
+use std::time::Duration;
+
 use http::StatusCode;
 use http::header::{CONNECTION, LOCATION};
 use keswick_base::effects::Write;
@@ -97,10 +99,10 @@ impl HttpClient {
             response = self.send_to(&next, request, client).await?;
         }
 
-        let remote_response = read(response, request).await?;
+        let remote_response = read_response(response, request).await?;
         Ok(RemoteResponse {
+            // Some services send a generic status, and report the real cause only in the body.
             status: (self.settings.status_of)(&remote_response),
-            // The method and path of the request, for error messages.
             request_line: request.label(),
             ..remote_response
         })
@@ -228,7 +230,11 @@ fn record_status(span: &Span, status: Option<StatusCode>) {
     }
 }
 
-async fn read(mut response: Response, request: &Request) -> Result<RemoteResponse, RemoteError> {
+/// Reads the body of `response`, within the limits that `request` sets.
+async fn read_response(
+    mut response: Response,
+    request: &Request,
+) -> Result<RemoteResponse, RemoteError> {
     let limit = request.response_bytes_max;
     let content_length = response
         .content_length()
@@ -237,23 +243,15 @@ async fn read(mut response: Response, request: &Request) -> Result<RemoteRespons
         content_length.unwrap_or(CAPACITY).min(limit),
     ));
 
-    let is_acceptable = match request.partial_read {
-        // A partial read keeps whatever has arrived, so neither its timeout nor the size limit is
-        // an error.
-        Some(time) => {
-            if let Ok(result) = timeout(time, read_body(&mut response, &mut body, limit)).await {
-                result?;
-            }
-            true
+    if let Some(read_time) = request.partial_read {
+        read_partial_body(&mut response, &mut body, limit, read_time).await?;
+    } else if content_length.is_some_and(|length| length > limit) {
+        return Err(too_large(&response, limit));
+    } else {
+        let is_complete = read_body(&mut response, &mut body, limit).await?;
+        if !is_complete {
+            return Err(too_large(&response, limit));
         }
-        None => {
-            content_length.is_none_or(|length| length <= limit)
-                && read_body(&mut response, &mut body, limit).await?
-        }
-    };
-    if !is_acceptable {
-        let origin = origin(response.url());
-        return Err(RemoteError::TooLarge { origin, limit });
     }
 
     Ok(RemoteResponse {
@@ -263,6 +261,25 @@ async fn read(mut response: Response, request: &Request) -> Result<RemoteRespons
         request_line: String::new(),
         may_have_been_done: false,
     })
+}
+
+fn too_large(response: &Response, limit: usize) -> RemoteError {
+    let origin = origin(response.url());
+    RemoteError::TooLarge { origin, limit }
+}
+
+/// Appends to `body` what arrives within `read_time`, up to `limit` bytes. A longer or slower
+/// response is not an error.
+async fn read_partial_body(
+    response: &mut Response,
+    body: &mut Zeroizing<Vec<u8>>,
+    limit: usize,
+    read_time: Duration,
+) -> Result<(), RemoteError> {
+    match timeout(read_time, read_body(response, body, limit)).await {
+        Ok(result) => result.map(drop),
+        Err(_elapsed) => Ok(()),
+    }
 }
 
 /// Appends up to `limit` bytes of the response to `body`. Returns whether that was all of them.

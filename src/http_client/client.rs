@@ -6,8 +6,8 @@
 //! makes another address the preferred one, and a *fail-back* returns to an earlier one. A slow
 //! read is also sent to the next address, which is called a *hedge*.
 //!
-//! A *change* is any request that is not a read. An address index wraps around, so it may exceed
-//! the number of addresses.
+//! Each address leads to one *server* of the service. A *change* is any request that is not a read.
+//! An address index wraps around, so it may exceed the number of addresses.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -209,7 +209,7 @@ impl HttpClient {
             (Ok(_), None) => permit.succeed(),
             // An error response counts toward opening the circuit only for a read. A service that
             // can't change keys, for example because its disks are full, may still read them.
-            (Ok(response), Some(FailureScope::Service)) if request.is_read() => {
+            (Ok(response), Some(FailureScope::Server)) if request.is_read() => {
                 let error = response.refused(&request.label(), /* explain */ |_| None);
                 permit.fail(&error);
             }
@@ -365,7 +365,7 @@ impl HttpClient {
         let (_slots, deadline) = self.acquire_slot().await?;
 
         let address_count = self.addresses.count();
-        let first = self.addresses.preferred();
+        let preferred_at_start = self.addresses.preferred();
         let attempts_max = if is_probe {
             address_count
         } else {
@@ -374,7 +374,7 @@ impl HttpClient {
 
         // A change starts after the address at which the previous change has failed, if it has.
         let mut index = if request.is_read() {
-            first
+            preferred_at_start
         } else {
             self.addresses.first_for_change()
         };
@@ -389,8 +389,9 @@ impl HttpClient {
             } else {
                 Connection::Pooled
             };
+
             // With a rejection to fall back on, don't wait long for an address that gave no
-            // response last time.
+            // response last time. `responder` is `index`, unless a hedge has responded first.
             let (responder, result) = if rejection.is_some() && self.addresses.is_silent(index) {
                 Box::pin(self.brief_attempt(request, index, deadline)).await
             } else {
@@ -402,23 +403,18 @@ impl HttpClient {
             if let (Ok(response), Some(_)) = (&result, failure) {
                 on_failure(responder % address_count, response);
             }
-            self.update_preferred_address(request, first, responder, &result, failure);
+            self.update_preferred_address(request, preferred_at_start, responder, &result, failure);
             index = if failure.is_some() {
                 responder + 1
             } else {
                 responder
             };
 
-            let may_retry =
-                attempt < attempts_max && retry::is_retry_allowed(request.retry_policy, &result);
-            let backoff = if may_retry {
-                self.next_backoff(attempt, &result, failure)
+            let retry_at = if attempt < attempts_max {
+                self.retry_time(request, attempt, &result, failure, deadline)
             } else {
                 None
             };
-            let retry_at = backoff
-                .map(|backoff| Instant::now() + backoff)
-                .filter(|time| *time < deadline);
             let Some(retry_at) = retry_at else {
                 return final_result(result, failure, rejection, may_have_been_done);
             };
@@ -436,12 +432,12 @@ impl HttpClient {
         Err(RemoteError::Unusable("no attempt".to_owned()))
     }
 
-    /// Decides where later requests start, after an attempt at the address `responder`. `first` is
-    /// the address that was preferred when `request` began.
+    /// Decides where later requests start, after an attempt at the address `responder`.
+    /// `preferred_at_start` is the address that was preferred when `request` began.
     fn update_preferred_address(
         &self,
         request: &Request,
-        first: usize,
+        preferred_at_start: usize,
         responder: usize,
         result: &Result<RemoteResponse, RemoteError>,
         failure: Option<FailureScope>,
@@ -449,7 +445,7 @@ impl HttpClient {
         match failure {
             None if result.is_ok() => {
                 // Prefer the address that has responded, if it is not the preferred one yet.
-                self.addresses.fail_over(first, responder);
+                self.addresses.fail_over(preferred_at_start, responder);
                 self.addresses.record_success(request.is_read());
             }
             None => {}
@@ -460,32 +456,42 @@ impl HttpClient {
             // A request that must not be retried is a change that may have taken effect. It can't
             // try another address itself, so make the next change start there.
             Some(FailureScope::Request) => self.addresses.record_failed_change(responder),
-            Some(FailureScope::Service) => self.addresses.fail_over(responder, responder + 1),
+            Some(FailureScope::Server) => self.addresses.fail_over(responder, responder + 1),
         }
     }
 
-    /// Returns the pause before the next attempt, or `None` if a retry would not help.
-    fn next_backoff(
+    /// Returns when to retry `request` after an attempt with `result`. Returns `None` if a retry is
+    /// not allowed, would not help, or would not begin before `deadline`.
+    fn retry_time(
         &self,
+        request: &Request,
         attempts_made: usize,
         result: &Result<RemoteResponse, RemoteError>,
         failure: Option<FailureScope>,
-    ) -> Option<Duration> {
-        if failure.is_some() && attempts_made < self.addresses.count() {
-            // No backoff is needed, because the next address has not been tried yet.
-            Some(Duration::ZERO)
-        } else if retry::is_retryable(result) {
-            retry::pause(attempts_made, result)
-        } else {
-            None
+        deadline: Instant,
+    ) -> Option<Instant> {
+        if !retry::is_retry_allowed(request.retry_policy, result) {
+            return None;
         }
+
+        let pause = if failure.is_some() && attempts_made < self.addresses.count() {
+            // No pause is needed, because the next address has not been tried yet.
+            Duration::ZERO
+        } else if retry::is_retryable(result) {
+            retry::pause(attempts_made, result)?
+        } else {
+            return None;
+        };
+
+        let retry_at = Instant::now() + pause;
+        (retry_at < deadline).then_some(retry_at)
     }
 
     /// Classifies a failed attempt. Returns `None` if no other address would change the result.
     fn failure_of(&self, result: &Result<RemoteResponse, RemoteError>) -> Option<FailureScope> {
         match result {
             Ok(response) => (self.settings.failure_of)(response),
-            Err(error) => error.is_transport_error().then_some(FailureScope::Service),
+            Err(error) => error.is_transport_error().then_some(FailureScope::Server),
         }
     }
 
@@ -526,7 +532,7 @@ fn final_result(
 ) -> Result<RemoteResponse, RemoteError> {
     // Prefer the rejection to the failure of a server, because the service as a whole is not down
     // if one of its servers has responded.
-    if failure == Some(FailureScope::Service)
+    if failure == Some(FailureScope::Server)
         && let Some(response) = rejection
     {
         return Ok(RemoteResponse {

@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::addresses::origin;
+use crate::addresses::{Addresses, origin};
 use crate::client::HttpClient;
 use crate::connections::Connection;
 use crate::error::RemoteError;
@@ -128,6 +128,51 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.min(DELAY_MAX).as_micros()).unwrap_or_default()
 }
 
+/// State of a race between an overdue original attempt and its hedges.
+struct Race {
+    /// Result of the original attempt, once it has completed without winning. `Ok` holds a response
+    /// with an error status.
+    original_failure: Option<Result<RemoteResponse, RemoteError>>,
+    /// Indexes of the addresses whose hedges are in flight.
+    hedged_indexes: Vec<usize>,
+    /// Index of the address for the next hedge.
+    next_index: usize,
+    /// Time to wait before the next hedge.
+    next_delay: Duration,
+}
+
+impl Race {
+    fn new(original_index: usize) -> Self {
+        Self {
+            original_failure: None,
+            hedged_indexes: Vec::new(),
+            next_index: original_index + 1,
+            next_delay: Duration::ZERO,
+        }
+    }
+
+    /// Returns whether the original attempt has an error response, and no hedge is worth waiting
+    /// for: none is in flight, or only ones to silent addresses.
+    fn should_return_error_response(&self, addresses: &Addresses) -> bool {
+        let has_error_response = matches!(self.original_failure, Some(Ok(_)));
+        let may_respond = |index: &usize| !addresses.is_silent(*index);
+        has_error_response && !self.hedged_indexes.iter().any(may_respond)
+    }
+
+    /// Records that the next hedge has started. The one after it waits for `delay`.
+    fn record_started_hedge(&mut self, delay: Duration) {
+        self.hedged_indexes.push(self.next_index);
+        self.next_index += 1;
+        self.next_delay = delay;
+    }
+
+    /// Records that the hedge to the address at `index` has failed. The next one need not wait.
+    fn record_failed_hedge(&mut self, index: usize) {
+        self.hedged_indexes.retain(|other| *other != index);
+        self.next_delay = Duration::ZERO;
+    }
+}
+
 impl HttpClient {
     /// Sends `request` to the address at `first`, and hedges it if it is a read. Returns the first
     /// result that is no failure, or else the result of `first`.
@@ -167,27 +212,17 @@ impl HttpClient {
         let hedging = &self.hedging;
         // `Either` only gives the two kinds of futures a common type.
         let mut in_flight = FuturesUnordered::from_iter([Either::Left(original)]);
-        let mut next = first + 1;
-        let mut next_hedge_delay = Duration::ZERO;
-        // Set if the original attempt completes without winning the race.
-        let mut original_failure: Option<Result<RemoteResponse, RemoteError>> = None;
-        // Addresses whose hedges are still in flight.
-        let mut hedged_indexes = Vec::new();
-        loop {
-            // Return an error response of the first address rather than wait for silent addresses.
-            let has_error_response = matches!(original_failure, Some(Ok(_)));
-            if has_error_response
-                && hedged_indexes
-                    .iter()
-                    .all(|index| self.addresses.is_silent(*index))
-            {
-                break;
-            }
+        let mut race = Race::new(first);
 
+        while !race.should_return_error_response(&self.addresses) {
+            let next_index = race.next_index;
+            let next_delay = race.next_delay;
+            let has_untried_address = next_index < first + self.addresses.count();
             let hedge_permit = async move {
-                sleep(next_hedge_delay).await;
+                sleep(next_delay).await;
                 hedging.admit().await
             };
+
             tokio::select! {
                 biased;
                 completed = in_flight.next() => match completed {
@@ -196,21 +231,15 @@ impl HttpClient {
                     Some((index, Ok(response))) if self.wins_race(&response, index == first) => {
                         return (index, Ok(response));
                     }
-                    Some((index, result)) if index == first => original_failure = Some(result),
-                    // A hedge has failed, so start the next one without a delay.
-                    Some((index, _)) => {
-                        hedged_indexes.retain(|other| *other != index);
-                        next_hedge_delay = Duration::ZERO;
-                    }
+                    Some((index, result)) if index == first => race.original_failure = Some(result),
+                    Some((index, _)) => race.record_failed_hedge(index),
                 },
-                slot = hedge_permit, if next < first + self.addresses.count() => {
+                slot = hedge_permit, if has_untried_address => {
                     in_flight.push(Either::Right(async move {
                         let _slot = slot;
-                        self.measured_attempt(request, next, connection, deadline).await
+                        self.measured_attempt(request, next_index, connection, deadline).await
                     }));
-                    hedged_indexes.push(next);
-                    next += 1;
-                    next_hedge_delay = hedging.delay();
+                    race.record_started_hedge(hedging.delay());
                 }
             }
         }
@@ -218,7 +247,8 @@ impl HttpClient {
         // The loop only ends after the original attempt has failed, so the default is never used.
         (
             first,
-            original_failure.unwrap_or(Err(RemoteError::Overloaded)),
+            race.original_failure
+                .unwrap_or(Err(RemoteError::Overloaded)),
         )
     }
 
@@ -351,14 +381,17 @@ mod tests {
         let millis = Duration::from_millis;
         assert_eq!(hedging.delay(), DELAY_MIN);
 
+        // The first response time is used as it is.
         hedging.record_probe(millis(300));
-        assert_eq!(hedging.delay(), millis(1500));
+        assert_eq!(hedging.delay(), millis(300) * DELAY_PER_LATENCY);
 
+        // After a series of fast reads, neither one slow read nor a slow probe raises the delay.
         (0..10).for_each(|_| hedging.record_read(millis(1)));
         hedging.record_read(millis(300));
         hedging.record_probe(millis(2000));
         assert_eq!(hedging.delay(), DELAY_MIN);
 
+        // A long series of slow reads raises the delay to its maximum.
         (0..20).for_each(|_| hedging.record_read(millis(4000)));
         assert_eq!(hedging.delay(), DELAY_MAX);
     }

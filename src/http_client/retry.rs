@@ -25,14 +25,14 @@ pub enum FailureScope {
     /// The server can't serve this request. That says nothing about other requests.
     Request,
     /// The server is unavailable.
-    Service,
+    Server,
 }
 
 impl FailureScope {
-    /// Returns [`Self::Service`] for the statuses of a server that is unavailable, and `None` for
+    /// Returns [`Self::Server`] for the statuses of a server that is unavailable, and `None` for
     /// all other ones.
     pub(crate) fn of_status(response: &RemoteResponse) -> Option<Self> {
-        matches!(response.status, 502..=504).then_some(Self::Service)
+        matches!(response.status, 502..=504).then_some(Self::Server)
     }
 }
 

@@ -7,6 +7,9 @@
 //! If the service rejects a token, the session logs in again once. If the new token is rejected
 //! too, further logins are delayed. Failed logins back off exponentially, so that requests can't
 //! flood the service with logins.
+//!
+//! The HTTP client tracks writes, to report whether a failed key change may have taken effect.
+//! Logins and token checks change no key, so they run `untracked`.
 
 mod authenticator;
 mod token;
@@ -241,7 +244,7 @@ impl<L: Authenticator> SessionInner<L> {
             // one. Don't query the service during the backoff after a failed login.
             let may_query = Instant::now() >= backoff.not_before;
             if may_query && untracked(self.login.is_token_valid(&rejected_token.secret)).await {
-                backoff.record_relogin_result(false);
+                backoff.record_relogin_result(/* is_accepted */ false);
                 return Ok(None);
             }
         }
@@ -273,7 +276,7 @@ impl<L: Authenticator> SessionInner<L> {
 
         let requested_at = Instant::now();
         let issued = untracked(self.login.log_in()).await;
-        self.record_login_result(backoff, requested_at, None, issued)
+        self.record_login_result(backoff, requested_at, /* full_lifetime */ None, issued)
     }
 
     async fn log_out(&self) {
@@ -302,31 +305,46 @@ impl<L: Authenticator> SessionInner<L> {
             return;
         }
 
-        if !token.may_be_renewed() {
+        if token.may_be_renewed() {
+            self.renew(&mut backoff, &token, now).await;
+        } else {
             // Ignore the error: `log_in` has recorded it for the backoff.
             drop(self.log_in(&mut backoff).await);
+        }
+    }
+
+    /// Renews `token`. Falls back to a login if the service refuses to renew it.
+    async fn renew(&self, backoff: &mut LoginBackoff, token: &Token<L::Secret>, now: Instant) {
+        let full_lifetime = token.times.map(|times| times.full_lifetime);
+        let result = self.login.renew(&token.secret).await;
+        if let Err(error) = &result
+            && is_token_error(error)
+        {
+            self.log_in_after_refused_renewal(backoff, error).await;
             return;
         }
 
-        let full_lifetime = token.times.map(|times| times.full_lifetime);
-        let result = self.login.renew(&token.secret).await;
-        match result {
-            Err(error) if is_token_error(&error) => {
-                if backoff.failures == 0 {
-                    tracing::info!(
-                        store = self.store,
-                        %error,
-                        "failed to renew the keystore token"
-                    );
-                }
+        // Store the renewed token, or back off if the service is unavailable. The background task
+        // has no other use for the result.
+        drop(self.record_login_result(backoff, now, full_lifetime, result));
+    }
 
-                match backoff.backoff_error() {
-                    // Logins are suspended, so back off and try the renewal again.
-                    Some(_) => backoff.record_failure(&error, None),
-                    None => drop(self.log_in(&mut backoff).await),
-                }
-            }
-            result => drop(self.record_login_result(&mut backoff, now, full_lifetime, result)),
+    async fn log_in_after_refused_renewal(&self, backoff: &mut LoginBackoff, error: &RemoteError) {
+        if backoff.failures == 0 {
+            tracing::info!(
+                store = self.store,
+                %error,
+                "failed to renew the keystore token"
+            );
+        }
+
+        let are_logins_suspended = backoff.backoff_error().is_some();
+        if are_logins_suspended {
+            // Back off, and then try the renewal again.
+            backoff.record_failure(error, /* lockout_pause */ None);
+        } else {
+            // Ignore the error: `log_in` has recorded it for the backoff.
+            drop(self.log_in(backoff).await);
         }
     }
 

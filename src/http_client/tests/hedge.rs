@@ -17,9 +17,12 @@ use crate::{ClientSettings, FailureScope, HttpClient, REMOTE_REQUESTS_MAX, Reque
 
 const SLOW: Fault = Fault::Delay(Duration::from_millis(600));
 
+/// More requests than any test sends.
+const ALL_REQUESTS: usize = 1000;
+
 fn server_with(fault: &Fault) -> FakeServer {
     let server = FakeServer::start(respond_ok);
-    server.inject(fault, 1000);
+    server.inject(fault, ALL_REQUESTS);
     server
 }
 
@@ -94,8 +97,10 @@ async fn hedges_add_little_to_an_overload() {
     const READS: usize = 40;
 
     // The first server responds with errors, because slow successes would delay the hedges.
+    // A 501 is not retried, so every request that reaches `other` is a hedge.
     let slow = FakeServer::start(|_| FakeResponse::empty(501));
-    slow.inject(&SLOW, 1000);
+    slow.inject(&SLOW, ALL_REQUESTS);
+    // A hedge that gets a 503 loses the race, so `slow` stays the preferred address.
     let other = server_with(&Fault::Answer(FakeResponse::empty(503)));
     let settings = ClientSettings {
         requests_max: REQUESTS_MAX,
@@ -133,17 +138,20 @@ async fn rejected_requests_do_not_wait_for_addresses_that_are_known_to_be_silent
     let settings = ClientSettings {
         // Make the client try the other addresses after a 403.
         failure_of: |response| (response.status == 403).then_some(FailureScope::Request),
+        // List `silent` twice, so that a request has several silent addresses to get past.
         ..settings(&[&rejecting, &silent, &silent])
     };
     let attempt_timeout = settings.attempt_timeout;
     let client = HttpClient::new(settings).expect("a client");
 
     let read = get("/");
-    // Let one attempt time out, so that the address counts as silent.
+    // Let one attempt time out, so that the server counts as silent. The client records that by
+    // URL, and so for both of its entries.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(1);
     let first_attempt = client.attempt(&read, &client.addresses()[1], Connection::Pooled, deadline);
     assert!(first_attempt.await.is_err());
 
+    // All requests get the 403 before an attempt could time out. No change goes to `silent`.
     let change = Request::new(Method::POST, "/");
     let requests = [&read, &change].repeat(REMOTE_REQUESTS_MAX);
     let responses = join_all(requests.into_iter().map(|request| client.send(request)));
