@@ -77,14 +77,15 @@ impl EncryptedFsStore {
     /// Fails if the directory contains keys and none of them can be decrypted.
     fn ensure_keys_decrypt(&self) -> Result<(), OpenError> {
         let directory = self.files.directory();
-        // A master key fits if it decrypts at least one key file, or if there are none.
-        let fits = |key: &SecretKey| {
-            !directory.has_only_unrecognized_keys(|name, value| {
+        // A master key is wrong if there are key files, and it decrypts none of them.
+        let is_wrong = |key: &SecretKey| {
+            let decrypts = |name: &str, value: &[u8]| {
                 let data = format!("name={name}");
                 key.open(value, data.as_bytes()).is_ok()
-            })
+            };
+            directory.has_only_unrecognized_keys(decrypts)
         };
-        if fits(&self.master_key) {
+        if !is_wrong(&self.master_key) {
             return Ok(());
         }
 
@@ -95,8 +96,8 @@ impl EncryptedFsStore {
             Cipher::Aes256 => Cipher::ChaCha20,
             Cipher::ChaCha20 => Cipher::Aes256,
         };
-        let key = SecretKey::new(other_cipher, self.master_key.bytes().clone());
-        if fits(&key) {
+        let key_with_other_cipher = SecretKey::new(other_cipher, self.master_key.bytes().clone());
+        if !is_wrong(&key_with_other_cipher) {
             return Err(OpenError::OtherCipher {
                 path,
                 cipher: cipher.as_str(),
@@ -104,11 +105,9 @@ impl EncryptedFsStore {
             });
         }
 
-        // The directory is known to have key files here, so the negation means that at least one of
-        // them decodes without decryption.
-        let has_unencrypted_key =
-            !directory.has_only_unrecognized_keys(|_, value| KeyVersion::decode(value).is_ok());
-        if has_unencrypted_key {
+        let is_plaintext_key = |_: &str, value: &[u8]| KeyVersion::decode(value).is_ok();
+        let are_all_encrypted = directory.has_only_unrecognized_keys(is_plaintext_key);
+        if !are_all_encrypted {
             return Err(OpenError::NotEncrypted { path });
         }
 

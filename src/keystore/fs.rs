@@ -245,13 +245,13 @@ impl AsyncDirectory {
         &self,
         operation: impl FnOnce(&Directory) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        // A failed request reports whether its change may have been made (see `effects`). The
-        // operation records what it actually writes, but it continues if the caller is cancelled.
-        // `write` covers that case: it is then never settled, so the change counts as possibly
-        // made. Otherwise `settle(false)` ends it without recording a write of its own.
-        let write = Write::begin();
+        // A failed request reports whether its change may have been made. If the caller is
+        // cancelled, the operation continues, so dropping this guard records "possibly made".
+        let cancellation_guard = Write::begin();
         let result = self.run(&self.changes, operation).await;
-        write.settle(false);
+
+        // The operation has finished and recorded its own writes, so the guard adds none.
+        cancellation_guard.settle(/* has_effect */ false);
         result
     }
 
@@ -436,16 +436,22 @@ mod tests {
         let store = FsStore::open(root.path()).expect("a store");
         let name = KeyName::parse("key").expect("a name");
         let value = || SecretBytes::new(b"value".to_vec());
+
+        // While listings are blocked, the other operations work.
         let listings = take_all_permits(&store.files.listings).await;
         let mut list = store.list("", None, 1);
         assert!(!contract::is_ready(&mut list).await);
         store.create(name, value()).await.expect("created");
         store.get(name).await.expect("a key");
         store.status().await.expect("up");
+
+        // While changes are blocked, reads work, and the waiting listing can finish.
         let changes = take_all_permits(&store.files.changes).await;
         store.get(name).await.expect("a key");
         drop(listings);
         list.await.expect("a page");
+
+        // While only reads are blocked, the other operations work.
         let reads = take_all_permits(&store.files.reads).await;
         drop(changes);
         store.delete(name).await.expect("deleted");

@@ -94,15 +94,14 @@ impl<T> LookupResult<T> {
 /// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist,
 /// because a listing can be slow.
 pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
-    if let Some(central) = store.central() {
-        // A central server exports no key values, so only a listing can show that it is empty. A
-        // sidecar, which runs beside one application, has only that application's rights, and may
-        // not be allowed to list keys. The central server would report the denied request, so don't
-        // send it.
-        if central.is_sidecar() {
-            return false;
-        }
-    } else {
+    // A sidecar runs beside one application and has only its rights, which may not include listing
+    // keys. Don't provoke a denied request at the central server.
+    if store.central().is_some_and(KesStore::is_sidecar) {
+        return false;
+    }
+
+    // A central server exports no key values, so only a listing can show that it is empty.
+    if store.central().is_none() {
         for name in names.iter().take(KEYS_COMPARED_MAX) {
             let lookup = LookupResult::of(store.get(*name)).await;
             if !matches!(lookup, LookupResult::Absent) {
@@ -124,8 +123,9 @@ pub async fn sample_names(store: &dyn KeyStore) -> LookupResult<Vec<String>> {
 
 /// Checks that the keystore `next` can safely replace `current`.
 ///
-/// This is the case if a sample of their keys matches, or if `current` is empty. No mismatch is
-/// tolerated for `predefined` keys, because the server would create missing ones in `next`.
+/// One sampled key with the same value in both keystores is enough, and so is an empty `current`.
+/// But no mismatch is tolerated for `predefined` keys, because the server would create missing ones
+/// in `next`.
 ///
 /// # Errors
 ///
@@ -153,16 +153,20 @@ pub async fn ensure_can_replace(
         }
     }
 
-    // The predefined keys have not decided the question, so use the keys that the keystores list.
-    // `cluster_of` returns `None` unless the keystore is a central server with a known cluster ID.
-    // Two servers of the same cluster have the same keys.
-    let cluster_of = |store: &dyn KeyStore| store.central()?.cluster_id();
-    let problem = match (cluster_of(current), cluster_of(next), next.central()) {
-        (Some(old), Some(new), _) if old == new => None,
-        (Some(_), Some(_), Some(other_cluster)) => {
-            check_other_cluster(current, next, other_cluster).await
+    // The predefined keys have not decided the question, so use the cluster IDs of central servers,
+    // and the keys that the keystores list.
+    let problem = if let Some(current_central) = current.central()
+        && let Some(next_central) = next.central()
+        && let Some(current_cluster) = current_central.cluster_id()
+        && let Some(next_cluster) = next_central.cluster_id()
+    {
+        // Two servers of the same cluster have the same keys.
+        if current_cluster == next_cluster {
+            return Ok(());
         }
-        _ => check_listed_keys(current, next, has_values).await,
+        check_other_cluster(current, next, next_central).await
+    } else {
+        check_listed_keys(current, next, has_values).await
     };
 
     match problem {
@@ -260,36 +264,21 @@ pub async fn ensure_same_or_complete(
         return Ok(());
     }
 
-    let first_lost_key = async {
-        // Write a temporary entry to `next`. If `current` shows it too, both are the same keystore.
-        match is_same_keystore(next, current).await {
-            Ok(true) => return Ok(None),
-            Err(error) if error.is_transient() => return Err(error),
-            // The keystores differ, or `next` rejects the temporary entry. Compare all keys
-            // instead.
-            Ok(false) | Err(_) => {}
-        }
-
-        let names = all_names(current).await?.into_iter().collect::<Vec<_>>();
-        let is_lost = |key: &KeyComparison| {
-            matches!(key, KeyComparison::Differs | KeyComparison::OnlyInOld(_))
-        };
-        Ok(find_keys(current, &**next, names, is_lost, 1).await?.pop())
-    };
-
-    let problem = match first_lost_key.await {
+    let problem = match first_lost_key(current, next).await {
         Ok(None) => return Ok(()),
         Ok(Some((name, KeyComparison::Differs))) => Problem::Differs(name),
         Ok(Some((name, _))) => Problem::Missing(name),
         // The comparison has failed. Find out whether `current` is the cause: its outage must not
         // block the new settings, but a failure of `next` must.
-        Err(problem) => match sample_names(current).await {
+        Err(error) => match sample_names(current).await {
             LookupResult::Unknown(_) => {
-                tracing::warn!(%problem, "failed to verify that the new keystore has all keys of \
-                                          the keystore in use");
+                tracing::warn!(
+                    problem = %error,
+                    "failed to verify that the new keystore has all keys of the keystore in use"
+                );
                 return Ok(());
             }
-            _ => Problem::NotCompared(redact_urls(&problem.to_string())),
+            _ => Problem::NotCompared(redact_urls(&error.to_string())),
         },
     };
 
@@ -299,10 +288,31 @@ pub async fn ensure_same_or_complete(
     })
 }
 
+/// Returns a key of `current` that `next` lacks or has with another value, or `None` if there is no
+/// such key.
+async fn first_lost_key(
+    current: &dyn KeyStore,
+    next: &Arc<dyn KeyStore>,
+) -> Result<Option<(String, KeyComparison)>, StoreError> {
+    // Write a temporary entry to `next`. If `current` shows it too, both are the same keystore.
+    match is_same_keystore(next, current).await {
+        Ok(true) => return Ok(None),
+        Err(error) if error.is_transient() => return Err(error),
+        // The keystores differ, or `next` rejects the temporary entry. Compare all keys instead.
+        Ok(false) | Err(_) => {}
+    }
+
+    let names = all_names(current).await?.into_iter().collect::<Vec<_>>();
+    let is_lost =
+        |key: &KeyComparison| matches!(key, KeyComparison::Differs | KeyComparison::OnlyInOld(_));
+    let mut lost_keys = find_keys(current, &**next, names, is_lost, /* limit */ 1).await?;
+    Ok(lost_keys.pop())
+}
+
 /// Returns the first of `names` if `central` reports all of them as absent.
 async fn first_if_all_are_missing(central: &KesStore, names: &[String]) -> Option<String> {
     for name in names {
-        let found = LookupResult::of(central.describe_key(name, false)).await;
+        let found = LookupResult::of(central.describe_key(name, /* with_versions */ false)).await;
         if !matches!(found, LookupResult::Absent) {
             return None;
         }

@@ -49,7 +49,7 @@ impl Default for RequiredRootKeys {
 impl RequiredRootKeys {
     /// Adds the header that requests the root keys to `request`. Other services than Keswick ignore
     /// it.
-    pub fn ask(request: Request) -> Result<Request, RemoteError> {
+    pub fn add_query_header(request: Request) -> Result<Request, RemoteError> {
         request.header(HeaderName::from_static(REQUIRED_ROOT_KEYS_HEADER), "?")
     }
 

@@ -8,6 +8,16 @@ use rustix::io::Errno;
 use super::KEY_FILES_TRIED_MAX;
 use super::stale::temporary_name;
 
+/// What the lookup of one directory entry has shown about file names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Case {
+    Insensitive,
+    Sensitive,
+    /// The name has no letters, the entry was just removed, or the file has several hard links,
+    /// which could be the two spellings.
+    Inconclusive,
+}
+
 /// Returns whether file names in `directory` are case-insensitive.
 ///
 /// Looks up an existing entry with the case of its name inverted. If no entry is suitable, probes
@@ -15,10 +25,12 @@ use super::stale::temporary_name;
 pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
     let stat = |name: &str| statat(directory, name, AtFlags::SYMLINK_NOFOLLOW);
     for entry in Dir::read_from(directory)?.take(KEY_FILES_TRIED_MAX) {
-        if let Ok(name) = entry?.file_name().to_str()
-            && let Some(is_found) = is_found_in_other_case(stat, name)
-        {
-            return Ok(is_found);
+        if let Ok(name) = entry?.file_name().to_str() {
+            match probe_case(stat, name) {
+                Case::Insensitive => return Ok(true),
+                Case::Sensitive => return Ok(false),
+                Case::Inconclusive => {}
+            }
         }
     }
 
@@ -30,17 +42,14 @@ pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
         return Ok(false);
     };
 
-    let is_found = is_found_in_other_case(stat, &name);
+    let case = probe_case(stat, &name);
     // Ignore the error: a leftover temporary file is removed later, when it is stale.
     let _ = unlinkat(directory, &name, AtFlags::empty());
-    Ok(is_found.unwrap_or(false))
+    Ok(case == Case::Insensitive)
 }
 
-/// Returns whether the directory entry `name` can also be found with upper and lower case swapped.
-///
-/// Returns `None` if the test is inconclusive: the name has no letters, the entry was just removed,
-/// or the file has several hard links, which could be the two spellings.
-fn is_found_in_other_case(stat: impl Fn(&str) -> Result<Stat, Errno>, name: &str) -> Option<bool> {
+/// Tests whether the directory entry `name` can also be found with upper and lower case swapped.
+fn probe_case(stat: impl Fn(&str) -> Result<Stat, Errno>, name: &str) -> Case {
     let swap_case = |char: char| {
         if char.is_ascii_uppercase() {
             char.to_ascii_lowercase()
@@ -50,20 +59,27 @@ fn is_found_in_other_case(stat: impl Fn(&str) -> Result<Stat, Errno>, name: &str
     };
     let swapped_name: String = name.chars().map(swap_case).collect();
     if swapped_name == name {
-        return None;
+        return Case::Inconclusive;
     }
 
-    let original = stat(name).ok()?;
+    let Ok(original) = stat(name) else {
+        return Case::Inconclusive;
+    };
     let is_directory = FileType::from_raw_mode(original.st_mode).is_dir();
     match stat(&swapped_name) {
         Ok(swapped) if (swapped.st_dev, swapped.st_ino) == (original.st_dev, original.st_ino) => {
             let has_one_name = is_directory || original.st_nlink == 1;
-            has_one_name.then_some(true)
+            if has_one_name {
+                Case::Insensitive
+            } else {
+                Case::Inconclusive
+            }
         }
-        Ok(_) => Some(false),
-        // Check that the entry has not been removed in the meantime.
-        Err(Errno::NOENT) => stat(name).is_ok().then_some(false),
-        Err(_) => None,
+        // The swapped name belongs to another file.
+        Ok(_) => Case::Sensitive,
+        // The swapped name is missing, although the entry still exists.
+        Err(Errno::NOENT) if stat(name).is_ok() => Case::Sensitive,
+        Err(_) => Case::Inconclusive,
     }
 }
 
@@ -81,33 +97,29 @@ mod tests {
         let case_sensitive = |name: &str| statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW);
         // Simulates a file system that stores names in lower case.
         let case_insensitive = |name: &str| case_sensitive(&name.to_ascii_lowercase());
-        for (name, is_conclusive) in [("my-key", true), ("my-key2", true), ("123-4", false)] {
-            assert_eq!(
-                is_found_in_other_case(case_insensitive, name),
-                None,
-                "absent"
-            );
-            File::create(root.path().join(name)).expect("a file");
-            let expected = |is_found: bool| is_conclusive.then_some(is_found);
-            assert_eq!(
-                is_found_in_other_case(case_sensitive, name),
-                expected(false),
-                "{name}"
-            );
-            assert_eq!(
-                is_found_in_other_case(case_insensitive, name),
-                expected(true),
-                "{name}"
-            );
+        let create = |name: &str| File::create(root.path().join(name)).expect("a file");
+
+        // A missing entry shows nothing. An existing one shows the kind of file system.
+        for name in ["my-key", "my-key2"] {
+            assert_eq!(probe_case(case_insensitive, name), Case::Inconclusive);
+            create(name);
+            assert_eq!(probe_case(case_sensitive, name), Case::Sensitive);
+            assert_eq!(probe_case(case_insensitive, name), Case::Insensitive);
         }
-        let link = |to: &str| std::fs::hard_link(root.path().join("my-key"), root.path().join(to));
-        link("MY-KEY").expect("a link");
-        assert_eq!(is_found_in_other_case(case_sensitive, "my-key"), None);
-        File::create(root.path().join("MY-KEY2")).expect("a file");
-        assert_eq!(
-            is_found_in_other_case(case_sensitive, "my-key2"),
-            Some(false)
-        );
+
+        // A name without letters never shows anything.
+        assert_eq!(probe_case(case_insensitive, "123-4"), Case::Inconclusive);
+        create("123-4");
+        assert_eq!(probe_case(case_sensitive, "123-4"), Case::Inconclusive);
+        assert_eq!(probe_case(case_insensitive, "123-4"), Case::Inconclusive);
+
+        // Both spellings are hard links to one file.
+        std::fs::hard_link(root.path().join("my-key"), root.path().join("MY-KEY")).expect("a link");
+        assert_eq!(probe_case(case_sensitive, "my-key"), Case::Inconclusive);
+
+        // The two spellings are different files.
+        create("MY-KEY2");
+        assert_eq!(probe_case(case_sensitive, "my-key2"), Case::Sensitive);
     }
 
     #[test]

@@ -57,16 +57,15 @@ impl DenialEvidence {
         request: &Request,
         last_response: &RemoteResponse,
     ) -> Option<&'static str> {
-        // A denial implies that nothing has changed, so no attempt may have had an effect.
+        // A denial tells the application that nothing has changed, so that must be certain.
         let may_have_run = last_response.may_have_been_done || last_response.status >= 500;
         let may_have_changed_key = may_have_run && !request.is_read();
         if self.may_be_allowed || may_have_changed_key {
             return None;
         }
 
-        // `failure_of` counts only responses that another node might not give, such as denials and
-        // server errors. Any other response, even "not found", overrides an earlier denial.
-        let is_definitive = failure_of(last_response).is_none();
-        if is_definitive { None } else { self.denial }
+        // If the last response is a real result, even "not found", a node has allowed the request.
+        let was_allowed = failure_of(last_response).is_none();
+        if was_allowed { None } else { self.denial }
     }
 }

@@ -42,15 +42,15 @@ pub(super) fn status_of(response: &RemoteResponse) -> u16 {
 /// central server may succeed. Returns `None` if all central servers would respond the same, as
 /// after a success or for an unknown key.
 pub(super) fn failure_of(response: &RemoteResponse) -> Option<FailureScope> {
-    let is_failure = match response.status {
+    match response.status {
         // Without a JSON body, the response is from a proxy that can't reach the central server.
-        502..=504 if !is_json(response) => return Some(FailureScope::Service),
-        // These statuses don't show that the whole server has failed. For example, a central server
-        // without a quorum rejects changes and unknown names, but serves the keys that it has.
-        500 | 502..=504 | CENTRAL_KEYSTORE_FAILED | MISDIRECTED => true,
-        status => status >= 400 && is_denial(status, &message(response)),
-    };
-    is_failure.then_some(FailureScope::Request)
+        502..=504 if !is_json(response) => Some(FailureScope::Server),
+        // The central server itself has failed this request, but may serve others. For example,
+        // without a quorum it rejects changes and unknown names, but serves the keys that it has.
+        500 | 502..=504 | CENTRAL_KEYSTORE_FAILED | MISDIRECTED => Some(FailureScope::Request),
+        400.. if is_denial(response.status, &message(response)) => Some(FailureScope::Request),
+        _ => None,
+    }
 }
 
 /// Returns whether the central server has rejected this server, as opposed to the client's request.
@@ -141,9 +141,9 @@ pub(super) fn store_error(
     }
 }
 
-/// Converts a failed readiness check into a `StoreError`. A phase or a server error means that the
-/// central server is not ready. Any other response is handled like a rejected request, because this
-/// server's credentials may be wrong.
+/// Converts a failed readiness check into a `StoreError`. The central server is not ready if it
+/// responds with a server error, or names a phase other than "ready", such as "sealed". Any other
+/// response is handled like a rejected request, because this server's credentials may be wrong.
 pub(super) fn not_ready(response: &RemoteResponse, identity: &Identity) -> StoreError {
     let reason = match unready_phase(response) {
         Some(phase) => phase,

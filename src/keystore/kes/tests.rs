@@ -184,6 +184,8 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
     }
 }
 
+/// The first server has lost its quorum, because the other two are down. It still serves the key
+/// named `key`, which it has, but fails all requests for the key named `other`.
 #[tokio::test]
 async fn requests_that_need_a_quorum_do_not_block_other_requests() {
     let pki = TempCertificateDirectory::generate();
@@ -193,9 +195,10 @@ async fn requests_that_need_a_quorum_do_not_block_other_requests() {
         broken.inject(&Fault::Reset, 1000);
     }
     let response = FakeResponse::json(503, &json!({ "message": "cluster has no quorum" }));
-    let is_other_key = |request: &FakeRequest| request.path.ends_with("/other");
-    server.inject_for(is_other_key, &Fault::Answer(response), 1000);
+    let needs_quorum = |request: &FakeRequest| request.path.ends_with("/other");
+    server.inject_for(needs_quorum, &Fault::Answer(response), 1000);
 
+    // This many failures would open the circuit breaker, if they counted as an outage.
     let failures = (0..CIRCUIT_FAILURES).map(|_| store.decrypt("other", b"", b""));
     for failure in futures_util::future::join_all(failures).await {
         assert!(matches!(failure, Err(StoreError::Unavailable { .. })));
@@ -224,9 +227,12 @@ async fn requests_return_to_the_first_server_when_it_has_recovered() {
     Arc::get_mut(&mut store.shared)
         .expect("one owner")
         .fail_back_interval = Duration::from_millis(10);
+
+    // The first server fails one request and two readiness checks, and then recovers.
     first.inject(&Fault::Answer(FakeResponse::empty(503)), 3);
+
+    // Send requests until the first server gets a second one.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    // The first server fails one request and two readiness checks.
     while first.count("POST") < 2 {
         store.encrypt("key", b"", b"").await.expect("encrypted");
         assert!(tokio::time::Instant::now() < deadline, "{:?}", first.log());

@@ -56,8 +56,8 @@ impl KesWrappingKey {
             &self.key,
             request::decrypt(wrapped, &[]),
         )?;
-        let request =
-            RequiredRootKeys::ask(request.read_only()).map_err(|error| error.into_store(STORE))?;
+        let request = RequiredRootKeys::add_query_header(request.read_only())
+            .map_err(|error| error.into_store(STORE))?;
 
         let response = self.server.send_expecting_ok(request, "decrypt").await?;
         self.required.record(&response);

@@ -4,7 +4,8 @@
 //! A marker is an entry with which a migration labels a keystore as incomplete or moved, so that no
 //! server uses it. If reading the markers is denied, the credentials are either not working yet or
 //! limited to certain keys. Only a client's request for such a key tells the two cases apart: if
-//! that key is readable, the credentials work, and the markers will never be readable.
+//! that key is readable, the credentials work, and the markers will never be readable. The
+//! check then counts as passed, with a warning.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_http_client::CircuitView;
 use tokio::sync::OnceCell;
 
-use super::markers::{KeystoreUnusable, ensure_in_use, ensure_in_use_with};
+use super::markers::{KeystoreUnusable, prepare_for_serving, prepare_for_serving_with};
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
 use crate::{
@@ -22,9 +23,10 @@ use crate::{
 };
 
 /// Checks that a migration has not marked `store` as incomplete or moved, and returns the keystore
-/// to serve. If `store` denies access, the returned keystore makes the check later. With
-/// `allows_missing_keys`, a marked keystore is accepted too. The markers of an accepted keystore
-/// are removed.
+/// to serve. If `store` denies access, the returned keystore makes the check later.
+///
+/// `allows_missing_keys` is the operator's override: it accepts a marked keystore, although that
+/// may lack keys. An accepted keystore is the one in use from now on, so its markers are deleted.
 ///
 /// # Errors
 ///
@@ -33,7 +35,7 @@ pub async fn checked_for_use(
     store: Arc<dyn KeyStore>,
     allows_missing_keys: bool,
 ) -> Result<Arc<dyn KeyStore>, KeystoreUnusable> {
-    match ensure_in_use(&*store, allows_missing_keys).await {
+    match prepare_for_serving(&*store, allows_missing_keys).await {
         Err(error) if error.is_access_denied() => {
             Ok(checked_at_first_use(store, allows_missing_keys))
         }
@@ -66,7 +68,8 @@ impl UncheckedKeyStore {
     /// `requested_key` is the key that a client has asked for, if any. If the markers are denied,
     /// reading that key shows whether the credentials work at all.
     async fn check(&self, requested_key: Option<KeyName<'_>>) -> Result<&dyn KeyStore, StoreError> {
-        let check = || ensure_in_use_with(&*self.store, self.allows_missing_keys, requested_key);
+        let check =
+            || prepare_for_serving_with(&*self.store, self.allows_missing_keys, requested_key);
         match self.checked.get_or_try_init(check).await {
             Ok(()) => Ok(&*self.store),
             Err(KeystoreUnusable::Store(error)) => Err(error),
@@ -164,7 +167,7 @@ mod tests {
         mark_incomplete(&*store, &*store).await.expect("marked");
         // Deny all reads.
         store.reject_reads(Some(("", 403)));
-        let checked_store = checked_for_use(store.clone(), false)
+        let checked_store = checked_for_use(store.clone(), /* allows_missing_keys */ false)
             .await
             .expect("started");
         assert!(checked_store.create(name, value.clone()).await.is_err());
@@ -193,7 +196,9 @@ mod tests {
                 .await
                 .is_err_and(|error| error.is_access_denied())
         );
-        let checked_store = checked_for_use(store, false).await.expect("started");
+        let checked_store = checked_for_use(store, /* allows_missing_keys */ false)
+            .await
+            .expect("started");
         checked_store.status().await.expect("ready");
         assert!(matches!(
             checked_store.get(name).await,

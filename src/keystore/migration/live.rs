@@ -10,7 +10,7 @@
 //! resumes by comparing the keystores.
 //!
 //! This holds only for calls that finish in time. A keystore may still execute a call that was
-//! abandoned, so the key name becomes a *suspect* and is compared again once the call can no longer
+//! abandoned, so the key name remains a *suspect* and is compared again once the call can no longer
 //! be in flight.
 //!
 //! Marker entries (see `markers`) keep a later configuration from serving the wrong keystore. Until
@@ -43,7 +43,7 @@ pub use self::beginning::{
 pub use self::ending::CutOverError;
 use keswick_http_client::CircuitView;
 
-use self::suspects::{Fingerprint, UnsettledKeys};
+use self::suspects::{Fingerprint, Suspects};
 use self::uses::KeyUseTracker;
 use super::conflict::{Conflict, is_refusal};
 use super::progress::CopyProgress;
@@ -90,7 +90,7 @@ pub struct LiveMigration {
     change_gate: RwLock<()>,
     is_cut_over: AtomicBool,
     /// Keys with a change that is in progress or has an unknown outcome.
-    suspects: UnsettledKeys,
+    suspects: Suspects,
     progress: CopyProgress,
     /// Whether the last full comparison found both keystores equal, and `mark_incomplete` has not
     /// been called since.
@@ -126,7 +126,7 @@ impl LiveMigration {
             locks: NameLocks::new(),
             change_gate: RwLock::new(()),
             is_cut_over: AtomicBool::new(false),
-            suspects: UnsettledKeys::default(),
+            suspects: Suspects::default(),
             progress: CopyProgress::default(),
             last_round_matched: AtomicBool::new(false),
             may_have_missed_key: AtomicBool::new(false),
@@ -289,7 +289,7 @@ impl LiveMigration {
 
     /// Writes `value` to the new keystore, and verifies it by reading it back.
     async fn write_copy(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<(), StoreError> {
-        self.ensure_incomplete_marker().await?;
+        self.ensure_marked_incomplete().await?;
 
         match self.to.create(name, value.clone()).await {
             // An existing key may be an earlier copy. The read below compares its value.
@@ -368,9 +368,9 @@ impl LiveMigration {
     /// until `end` is called on the returned guard. `value` is what an interrupted call could leave
     /// in the new keystore.
     fn begin_change(&self, name: KeyName<'_>, value: &SecretBytes) -> suspects::ChangeGuard<'_> {
-        let (guard, is_tracked) = self.suspects.begin_change(name, Fingerprint::of(value));
+        let guard = self.suspects.begin_change(name, Fingerprint::of(value));
         // There are too many suspects to remember this name, so compare all keys again instead.
-        if !is_tracked {
+        if !guard.is_tracked() {
             self.mark_incomplete();
         }
         guard

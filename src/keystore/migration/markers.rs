@@ -7,20 +7,25 @@
 //! * *Incomplete* is in the new keystore while keys are copied to it.
 //! * *Moved* is in the old keystore after the cut-over to the new one.
 //!
-//! A server that stops after all keys are copied, but before the cut-over, can't know which
-//! keystore will be configured next. It writes a weaker *moved* entry, called *perhaps moved*, to
-//! both keystores. A server that then uses one keystore on its own removes that keystore's marker,
-//! which shows a later start that the keystores may have diverged.
+//! # Stop before the cut-over
 //!
-//! The last lines of a *moved* entry tell the cases apart:
+//! A server may stop after all keys are copied, but before the cut-over. Its next configuration may
+//! resume the migration, or name only the new keystore. To allow both, the server writes a weaker
+//! *moved* entry, called *perhaps moved*, to each keystore:
 //!
-//! | Last lines        | Written to                       | Using that keystore on its own is |
-//! |-------------------|----------------------------------|-----------------------------------|
-//! | none              | old keystore, after the cut-over | refused                           |
-//! | `perhaps`         | new keystore, at such a stop     | allowed                           |
-//! | `perhaps`, `both` | old keystore, at such a stop     | refused                           |
+//! * The new keystore may be served on its own. A server that does so deletes the marker. A later
+//!   start sees that the marker is gone, and knows that the keystores may have diverged.
+//! * The old keystore may not be served on its own, because the new one may have newer keys by now.
+//!   Its marker has the extra line `both`, which says that the new keystore was marked too.
 //!
-//! If the new keystore could not be marked, the old one gets only `perhaps`.
+//! If the new keystore can't be marked, its missing marker proves nothing. The old keystore's
+//! marker then omits `both`, and either keystore may be served.
+//!
+//! | [`Certainty`]          | Last lines of the *moved* entry | Serving the keystore on its own |
+//! |------------------------|---------------------------------|---------------------------------|
+//! | `Certain`              | none                            | refused                         |
+//! | `Perhaps`              | `perhaps`                       | allowed                         |
+//! | `PerhapsInOldKeystore` | `perhaps`, `both`               | refused                         |
 //!
 //! Other programs see the markers as entries that are not valid keys.
 
@@ -38,7 +43,7 @@ use crate::{KeyStore, StoreError, StoreFuture};
 const PERHAPS: &str = "perhaps";
 
 /// Marker line indicating that both keystores were marked as "perhaps moved". It follows `PERHAPS`.
-/// A keystore's marker is removed when a server uses that keystore on its own.
+/// Only the old keystore's marker has it.
 const BOTH: &str = "both";
 
 /// A keystore must not be served, because its keys may be missing or outdated.
@@ -119,12 +124,15 @@ pub(super) struct MigrationMarker {
 /// How certain it is that the other keystore, which a marker names, is the one in use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Certainty {
-    /// The other keystore is in use.
+    /// The other keystore is in use. This holds for a "moved" marker after the cut-over, and for
+    /// every "incomplete" marker, which names the old keystore.
     Certain,
-    /// The other keystore may be in use.
+    /// The other keystore may be in use. This is the "perhaps moved" marker of the new keystore,
+    /// or of the old one if the new one could not be marked.
     Perhaps,
-    /// The other keystore may be in use, and was marked as "perhaps moved" too.
-    PerhapsInBoth,
+    /// The other keystore may be in use. This is the "perhaps moved" marker of the old keystore if
+    /// the new one was marked too.
+    PerhapsInOldKeystore,
 }
 
 /// Returns the text of a marker that refers to `other`. The first line describes `other`, the
@@ -134,7 +142,7 @@ pub(super) fn marker_text(
     certainty: Certainty,
 ) -> Result<SecretBytes, StoreError> {
     let id = random::array::<16>().map_err(|source| StoreError::Failed {
-        // This label stands for the marker in the error message.
+        // Error messages call a marker a "note".
         store: "note",
         source: source.into(),
     })?;
@@ -144,7 +152,7 @@ pub(super) fn marker_text(
     let status_lines = match certainty {
         Certainty::Certain => String::new(),
         Certainty::Perhaps => PERHAPS.to_owned(),
-        Certainty::PerhapsInBoth => format!("{PERHAPS}\n{BOTH}"),
+        Certainty::PerhapsInOldKeystore => format!("{PERHAPS}\n{BOTH}"),
     };
 
     let text = format!("{other}\n{id:032x}\n{status_lines}");
@@ -193,22 +201,22 @@ async fn within_timeout<T>(call: StoreFuture<'_, T>) -> Result<T, StoreError> {
         .unwrap_or_else(|_elapsed| Err(cluster_unavailable("keystore timed out")))
 }
 
-/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may never
-/// read it.
+/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials lack the
+/// permission to read the marker.
 ///
 /// A keystore can also deny all calls for a moment. A denial therefore counts as absence only if it
-/// is repeated after another call has succeeded: a read of the key `readable`, or else a listing.
+/// is repeated after another call has succeeded: a read of `probe_key`, or else a listing.
 async fn read_with(
     store: &dyn KeyStore,
     name: KeyName<'static>,
-    readable: Option<KeyName<'_>>,
+    probe_key: Option<KeyName<'_>>,
 ) -> Result<Option<SecretBytes>, StoreError> {
     match read_once(store, name).await {
         Err(error) if error.is_access_denied() => {}
         result => return result,
     }
 
-    let other_call = match readable {
+    let other_call = match probe_key {
         Some(key) => within_timeout(store.get(key)).await.map(drop),
         None => within_timeout(store.sample(1)).await.map(drop),
     };
@@ -233,28 +241,31 @@ async fn read_with(
 }
 
 /// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may list
-/// keys but not read it.
+/// keys but may not read the marker.
 pub(super) async fn read(
     store: &dyn KeyStore,
     name: KeyName<'static>,
 ) -> Result<Option<SecretBytes>, StoreError> {
-    read_with(store, name, None).await
+    read_with(store, name, /* probe_key */ None).await
 }
 
 /// Deletes the marker `name`. Succeeds if it is already gone.
-pub(super) async fn erase(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
+pub(super) async fn delete(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
     match store.delete(name).await {
         Err(StoreError::NotFound) => Ok(()),
         result => result,
     }
 }
 
-/// Deletes the marker `name` if it exists. Reads it first, because not every keystore allows
-/// deleting a missing entry.
-pub(super) async fn remove(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
+/// Reads the marker `name`, and deletes it only if it is found. Use this if there may be no marker,
+/// because not every keystore allows deleting a missing entry.
+pub(super) async fn delete_if_found(
+    store: &dyn KeyStore,
+    name: KeyName<'static>,
+) -> Result<(), StoreError> {
     match read(store, name).await? {
         None => Ok(()),
-        Some(_) => erase(store, name).await,
+        Some(_) => delete(store, name).await,
     }
 }
 
@@ -265,7 +276,7 @@ impl MigrationMarker {
         let mut lines = text.lines();
         let other = redact_urls(lines.next().unwrap_or_default());
         let certainty = match (lines.nth(1), lines.next()) {
-            (Some(PERHAPS), Some(BOTH)) => Certainty::PerhapsInBoth,
+            (Some(PERHAPS), Some(BOTH)) => Certainty::PerhapsInOldKeystore,
             (Some(PERHAPS), _) => Certainty::Perhaps,
             _ => Certainty::Certain,
         };
@@ -308,8 +319,7 @@ fn check_markers(store: &dyn KeyStore, marker_texts: &MarkerTexts) -> Result<(),
             store: describe_store(store),
             to: marker.other,
         }),
-        // Only the old keystore gets this marker.
-        Certainty::PerhapsInBoth => Err(KeystoreUnusable::PerhapsMoved {
+        Certainty::PerhapsInOldKeystore => Err(KeystoreUnusable::PerhapsMoved {
             store: describe_store(store),
             to: marker.other,
         }),
@@ -317,7 +327,8 @@ fn check_markers(store: &dyn KeyStore, marker_texts: &MarkerTexts) -> Result<(),
     }
 }
 
-/// Checks that a migration has not marked `store` as incomplete or moved. Changes nothing.
+/// Checks that `store` may be used: no migration has marked it as incomplete or moved. Changes
+/// nothing.
 ///
 /// # Errors
 ///
@@ -333,23 +344,23 @@ pub async fn check_in_use(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> 
 /// # Errors
 ///
 /// [`KeystoreUnusable`] if `store` is marked or can't be read. The message says what to do.
-pub(crate) async fn ensure_in_use(
+pub(crate) async fn prepare_for_serving(
     store: &dyn KeyStore,
     allows_missing_keys: bool,
 ) -> Result<(), KeystoreUnusable> {
-    ensure_in_use_with(store, allows_missing_keys, None).await
+    prepare_for_serving_with(store, allows_missing_keys, /* probe_key */ None).await
 }
 
-/// Like [`ensure_in_use`], for credentials that may read the key `readable`, but perhaps no marker
-/// and no listing.
-pub(super) async fn ensure_in_use_with(
+/// Like [`prepare_for_serving`], for credentials that may be limited to certain keys. If a marker
+/// is denied, a read of `probe_key` tests whether the credentials work at all.
+pub(super) async fn prepare_for_serving_with(
     store: &dyn KeyStore,
     allows_missing_keys: bool,
-    readable: Option<KeyName<'_>>,
+    probe_key: Option<KeyName<'_>>,
 ) -> Result<(), KeystoreUnusable> {
     // With `allows_missing_keys`, a marker that can't be read counts as absent. An outage or a
     // denial is still an error.
-    let read_marker = async |name| match read_with(store, name, readable).await {
+    let read_marker = async |name| match read_with(store, name, probe_key).await {
         Err(StoreError::Unavailable { source, .. })
             if allows_missing_keys && source.is::<UnreadableMarker>() =>
         {
@@ -390,7 +401,7 @@ async fn discard_marker(store: &dyn KeyStore, name: KeyName<'static>, marker: Mi
         );
     }
 
-    if let Err(problem) = erase(store, name).await {
+    if let Err(problem) = delete(store, name).await {
         tracing::warn!(
             %problem,
             "failed to remove the outdated entry '{name}' from the keystore"
@@ -431,8 +442,8 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
 ///
 /// [`StoreError`] if a marker can't be removed.
 pub async fn mark_complete(store: &dyn KeyStore) -> Result<(), StoreError> {
-    remove(store, KeyName::INCOMPLETE).await?;
-    remove(store, KeyName::MOVED).await
+    delete_if_found(store, KeyName::INCOMPLETE).await?;
+    delete_if_found(store, KeyName::MOVED).await
 }
 
 #[cfg(test)]
@@ -448,32 +459,32 @@ mod tests {
     async fn a_marked_keystore_is_served_only_if_missing_keys_are_allowed() {
         for name in [KeyName::INCOMPLETE, KeyName::MOVED] {
             let store = MemoryStore::new();
-            ensure_in_use(&store, REFUSE_MISSING_KEYS)
+            prepare_for_serving(&store, REFUSE_MISSING_KEYS)
                 .await
                 .expect("no marker");
             let marker = marker_text(&store, Certainty::Certain).expect("a marker");
             store.create(name, marker).await.expect("marked");
-            let refused = ensure_in_use(&store, REFUSE_MISSING_KEYS)
+            let refused = prepare_for_serving(&store, REFUSE_MISSING_KEYS)
                 .await
                 .expect_err("refused");
             assert!(refused.to_string().contains("In Memory"), "{refused}");
             assert!(refused.to_string().contains("allow_missing_keys: true"));
-            ensure_in_use(&store, ALLOW_MISSING_KEYS)
+            prepare_for_serving(&store, ALLOW_MISSING_KEYS)
                 .await
                 .expect("allowed");
-            ensure_in_use(&store, REFUSE_MISSING_KEYS)
+            prepare_for_serving(&store, REFUSE_MISSING_KEYS)
                 .await
                 .expect("the marker was removed");
         }
     }
 
-    /// If the server stopped while both keystores were equal, either of them may be served.
+    /// If the server stopped while both keystores were equal, the new one may be served.
     #[tokio::test]
     async fn a_keystore_that_was_perhaps_replaced_is_served() {
         let store = MemoryStore::new();
         let marker = marker_text(&store, Certainty::Perhaps).expect("a marker");
         store.create(KeyName::MOVED, marker).await.expect("marked");
-        ensure_in_use(&store, REFUSE_MISSING_KEYS)
+        prepare_for_serving(&store, REFUSE_MISSING_KEYS)
             .await
             .expect("served");
         assert!(read(&store, KeyName::MOVED).await.expect("known").is_none());
@@ -483,18 +494,20 @@ mod tests {
     async fn an_unreachable_keystore_is_not_treated_as_unmarked() {
         let store = FaultStore::new();
         store.set_failing(true);
-        let refused = ensure_in_use(&*store, REFUSE_MISSING_KEYS).await;
+        let refused = prepare_for_serving(&*store, REFUSE_MISSING_KEYS).await;
         assert!(matches!(refused, Err(KeystoreUnusable::Store(_))));
     }
 
     #[tokio::test]
     async fn a_server_error_is_not_treated_as_a_missing_marker() {
         let store = FaultStore::new();
-        store.reject_reads(Some(("", 500)));
-        let refused = ensure_in_use(&*store, REFUSE_MISSING_KEYS).await;
+        // The fault affects the names that contain this text, and so all of them.
+        let (name_part, status) = ("", 500);
+        store.reject_reads(Some((name_part, status)));
+        let refused = prepare_for_serving(&*store, REFUSE_MISSING_KEYS).await;
         assert!(matches!(refused, Err(KeystoreUnusable::Store(error)) if error.is_transient()));
         assert!(mark_incomplete(&*store, &MemoryStore::new()).await.is_err());
-        ensure_in_use(&*store, ALLOW_MISSING_KEYS)
+        prepare_for_serving(&*store, ALLOW_MISSING_KEYS)
             .await
             .expect("allowed");
     }

@@ -94,7 +94,7 @@ impl CopyProgress {
 
     /// Counts the key `name` as seen, and records that it can't be copied. Returns false if the
     /// name is left out, because the list of reported names is full.
-    pub(crate) fn record_conflict(&self, name: &str) -> bool {
+    pub(crate) fn record_failed_key(&self, name: &str) -> bool {
         let mut state = self.state();
         state.seen += 1;
 

@@ -61,7 +61,7 @@ impl Conflicts {
         }
     }
 
-    /// Returns the current copy progress, or an error if any conflicts were recorded.
+    /// Returns the current copy progress, or an error if any key has failed.
     fn check(progress: &CopyProgress) -> Result<CopyState, StoreError> {
         let state = progress.state().clone();
         if state.conflicts.is_empty() {
@@ -86,6 +86,7 @@ pub async fn compare_all(
     };
 
     let listing = whole_listing(copier.source()).await?;
+    // The keystore lists expired entries separately. They count as deleted keys, and are skipped.
     for name in &listing.expired {
         progress.count(name, ReconcileOutcome::Skipped(SkipReason::Deleted));
     }
@@ -221,17 +222,16 @@ fn tolerate_key_error(
     name: &str,
     error: StoreError,
 ) -> Result<(), StoreError> {
-    // Report the key by name. The list of these names has a limited length.
     if may_be_key_specific(&error) {
-        let had_room = progress.record_conflict(name);
-        if had_room {
+        let is_list_full = !progress.record_failed_key(name);
+        if !is_list_full {
             tracing::warn!(key = %name, %error, "failed to copy a key");
             return Ok(());
         }
     }
 
-    // A full list suggests that the errors have a common cause. Continue only after a conflict,
-    // which certainly concerns a single key.
+    // Either the error concerns the whole keystore, or so many keys have failed that a common cause
+    // is likely. Continue only after a `Conflict`, which certainly concerns a single key.
     let is_conflict = Conflict::of(&error).is_some();
     if is_conflict { Ok(()) } else { Err(error) }
 }

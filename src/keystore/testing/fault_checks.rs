@@ -11,7 +11,7 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::testing::paused_clock::with_paused_clock;
 use keswick_base::testing::polling;
-use keswick_http_client::CircuitPhase;
+use keswick_http_client::{CIRCUIT_FAILURES, CircuitPhase};
 use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
@@ -19,6 +19,9 @@ use crate::{KeyStore, StoreError};
 
 /// Number of attempts that a keystore makes for one request.
 const ALL_ATTEMPTS: usize = 3;
+
+/// Time after which a keystore gives up on a request, including all attempts.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
@@ -72,10 +75,12 @@ pub async fn check_reads<S: KeyStore>(
 }
 
 /// Checks that the circuit breaker opens when the service keeps failing, and closes when it
-/// recovers.
-pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_name: &str) {
+/// recovers. `error_prefix` is how the keystore's errors begin, such as `"gcp: "`.
+pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, error_prefix: &str) {
     create(store, "circuit", "value").await.expect("created");
-    for _ in 0..8 {
+
+    // Fail a few more reads than it takes to open the circuit breaker.
+    for _ in 0..CIRCUIT_FAILURES + 3 {
         server.inject(&Fault::Reset, ALL_ATTEMPTS);
         let result = get(store, "circuit").await;
         assert!(matches!(result, Err(StoreError::Unreachable { .. })));
@@ -87,7 +92,7 @@ pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_nam
 
     // While the circuit breaker is open, a read fails at once.
     let began = Instant::now();
-    let expected = format!("{short_name}keystore unreachable: circuit breaker open");
+    let expected = format!("{error_prefix}keystore unreachable: circuit breaker open");
     loop {
         let sent_at = Instant::now();
         let text = failure(get(store, "circuit").await);
@@ -220,17 +225,19 @@ async fn check_timeouts(server: &FakeServer, store: &impl KeyStore) {
     server.inject(&Fault::Hang, 1);
     // The read can succeed only if its first attempt ends before the whole request times out.
     assert_eq!(get(store, "there").await.expect("a value"), "value");
+
     server.inject(&Fault::Hang, ALL_ATTEMPTS);
     let (result, duration) = with_paused_clock(store.get(name("there"))).await;
     assert!(matches!(result, Err(StoreError::Unreachable { .. })));
-    assert!(duration < Duration::from_secs(13), "{duration:?}");
+    let margin = Duration::from_secs(3);
+    assert!(duration < REQUEST_TIMEOUT + margin, "{duration:?}");
     server.clear_faults();
     assert_eq!(get(store, "there").await.expect("a value"), "value");
 }
 
 /// Checks that all operations fail as unreachable once the server has stopped, and that the errors
 /// name the keystore.
-pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
+pub async fn check_unreachable(store: &impl KeyStore, error_prefix: &str) {
     let outcomes = [
         store.get(name("key")).await.err(),
         create(store, "key", "value").await.err(),
@@ -241,7 +248,7 @@ pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
     for error in outcomes {
         let error = error.expect("an error");
         assert!(matches!(error, StoreError::Unreachable { .. }), "{error}");
-        assert!(error.to_string().starts_with(short_name), "{error}");
+        assert!(error.to_string().starts_with(error_prefix), "{error}");
     }
 }
 

@@ -128,11 +128,11 @@ pub async fn ensure_pair(
     if perhaps_moved_marker(from).await?.is_some() {
         // Remove the old keystore's marker first. In the other order, a crash in between would
         // leave only that marker, which looks as if a server had used the new keystore on its own.
-        markers::remove(from, KeyName::MOVED).await?;
-        markers::remove(to, KeyName::MOVED).await?;
+        markers::delete_if_found(from, KeyName::MOVED).await?;
+        markers::delete_if_found(to, KeyName::MOVED).await?;
     }
 
-    Ok(markers::ensure_in_use(from, allows_missing_keys).await?)
+    Ok(markers::prepare_for_serving(from, allows_missing_keys).await?)
 }
 
 /// Checks that the old keystore (`from`) is safe to serve during a migration. It must contain every
@@ -153,7 +153,7 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
     if let Some(marker) = &perhaps_moved {
         // If both keystores were marked and the new one's marker is gone, a server has used the new
         // keystore on its own. A key may have been deleted and recreated there.
-        let was_new_used_alone = marker.certainty == Certainty::PerhapsInBoth
+        let was_new_used_alone = marker.certainty == Certainty::PerhapsInOldKeystore
             && markers::read(to, KeyName::MOVED).await?.is_none();
         if was_new_used_alone {
             return Err(KeystoreUnusable::Moved {
@@ -233,7 +233,7 @@ impl LiveMigration {
     /// Marks the new keystore as incomplete. Must be called before a key is copied to it. Also
     /// removes a "moved" marker from that keystore. Does nothing once it has succeeded, or the
     /// migration has ended.
-    pub(super) async fn ensure_incomplete_marker(&self) -> Result<(), StoreError> {
+    pub(super) async fn ensure_marked_incomplete(&self) -> Result<(), StoreError> {
         if self.is_marker_written.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -274,7 +274,7 @@ impl LiveMigration {
 
         // If the keys are migrating back to a keystore that they once left, it still has the
         // "moved" marker of that earlier migration.
-        markers::remove(&*self.to, KeyName::MOVED).await?;
+        markers::delete_if_found(&*self.to, KeyName::MOVED).await?;
         self.is_marker_written.store(true, Ordering::Release);
         Ok(())
     }

@@ -4,6 +4,10 @@
 //! and copies the missing ones. Between rounds, the task rechecks the *suspects*. These are the
 //! names for which a keystore call was abandoned, such as after a timeout, and may still have taken
 //! effect.
+//!
+//! Two flags say whether another round is needed. `last_round_matched` is set by a round that has
+//! found the keystores equal. If the keystores may differ again, a call to `mark_incomplete`
+//! clears that flag. It also sets `may_have_missed_key`, which invalidates the round in progress.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -52,7 +56,8 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
             return;
         }
 
-        if let Err(error) = migration.ensure_incomplete_marker().await {
+        // Store an entry in the new keystore that keeps servers from using it on its own.
+        if let Err(error) = migration.ensure_marked_incomplete().await {
             migration.progress.record_problem(error.to_string());
         }
         migration.recheck_suspects().await;
@@ -82,8 +87,8 @@ impl LiveMigration {
     /// Compares all keys and copies the missing ones. Concurrent changes are made in both
     /// keystores.
     ///
-    /// If the keystores then match and the listing is known to include every key, the migration is
-    /// marked as complete.
+    /// Sets `last_round_matched` if the keystores then match, and the listing is known to include
+    /// every key.
     async fn copy_all(&self, is_listing_complete: bool) -> Result<(), StoreError> {
         tracing::info!(
             from = %self.from.describe(),
@@ -92,8 +97,7 @@ impl LiveMigration {
         );
 
         self.progress.begin(MIGRATION_ID);
-        // This round finds any key that earlier rounds have missed. If it may miss one itself,
-        // `mark_incomplete` sets `may_have_missed_key` again.
+        // Reset the flag, because this round finds any key that earlier rounds have missed.
         self.may_have_missed_key.store(false, Ordering::SeqCst);
         let state = compare_all(self, &self.progress).await?;
 
@@ -106,13 +110,7 @@ impl LiveMigration {
         // Clear the problem of an earlier round.
         self.progress.record_problem(String::new());
 
-        // `mark_incomplete` may run concurrently. It sets `may_have_missed_key`, and then clears
-        // `last_round_matched`. Use the opposite order here, so that such a call is either seen by
-        // the check, or clears `last_round_matched` afterwards.
-        self.last_round_matched.store(true, Ordering::SeqCst);
-        if self.may_have_missed_key.load(Ordering::SeqCst) {
-            self.last_round_matched.store(false, Ordering::SeqCst);
-        } else {
+        if self.try_record_matching_round() {
             log_skipped(&state.skipped);
             tracing::info!(
                 keys = state.seen,
@@ -124,6 +122,19 @@ impl LiveMigration {
         }
 
         Ok(())
+    }
+
+    /// Sets `last_round_matched`, unless `mark_incomplete` was called during the round. Returns
+    /// whether the flag was set.
+    fn try_record_matching_round(&self) -> bool {
+        // Set the flag before the check, and undo that if necessary. If the check came first, a
+        // concurrent `mark_incomplete` between the two steps would be lost.
+        self.last_round_matched.store(true, Ordering::SeqCst);
+        if self.may_have_missed_key.load(Ordering::SeqCst) {
+            self.last_round_matched.store(false, Ordering::SeqCst);
+            return false;
+        }
+        true
     }
 
     /// Rechecks keys for which a keystore call was abandoned, once the call can no longer be in
@@ -162,10 +173,10 @@ impl LiveMigration {
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<ReconcileOutcome, StoreError> {
-        let (guard, is_tracked) = self.suspects.begin_change(name, Fingerprint::of(value));
+        let guard = self.suspects.begin_change(name, Fingerprint::of(value));
         // There are too many suspects to remember another name. Don't start a write that could not
         // be rechecked if it were abandoned.
-        if !is_tracked {
+        if !guard.is_tracked() {
             return Err(StoreError::Overloaded { store: "migration" });
         }
 
@@ -175,8 +186,9 @@ impl LiveMigration {
                 Ok(ReconcileOutcome::Copied)
             }
             Err(error) => {
-                // After any other error, the write may still take effect. Dropping the guard
-                // without `end` then makes the name a suspect.
+                // A refusal, such as for an invalid name, proves that nothing was written. A
+                // conflict is a known outcome too. After any other error, the write may still take
+                // effect, so drop the guard without `end`, which keeps the name as a suspect.
                 let is_outcome_known = super::is_refusal(&error) || Conflict::of(&error).is_some();
                 if is_outcome_known {
                     guard.end();
@@ -192,21 +204,14 @@ impl LiveMigration {
         let (old, new) = tokio::join!(read_key(&*self.from, name), read_key(&*self.to, name));
         let is_own_copy = |value: &SecretBytes| self.suspects.may_have_written(name, value);
 
-        // A keystore that deletes in the background may report a recreated key as deleted. The
-        // comparison below would then remove the copy that this process has written. Return the old
-        // keystore's error instead, so that the name is compared again later.
-        let is_being_deleted = matches!(
-            old,
-            Err(StoreError::Deleted {
-                frees_itself: true,
-                ..
-            })
-        );
-        let must_keep_copy = is_being_deleted && new.as_ref().is_ok_and(is_own_copy);
-        let old = match old {
-            Err(error) if must_keep_copy => return Err(error),
-            old => old,
-        };
+        // If a key is deleted and soon created again, the old keystore may still report it as being
+        // deleted. The comparison would then remove this process's copy of the new key. Fail
+        // instead, so that the name is compared again later.
+        let must_keep_copy =
+            old.as_ref().is_err_and(is_being_deleted) && new.as_ref().is_ok_and(is_own_copy);
+        if must_keep_copy && let Err(error) = old {
+            return Err(error);
+        }
 
         let comparison = KeyComparison::of(old, new)?;
         match ReconcileStep::of(comparison, is_own_copy)? {
@@ -221,6 +226,17 @@ impl LiveMigration {
     }
 }
 
+/// Returns whether `error` reports a deleted key that the keystore will purge in the background.
+fn is_being_deleted(error: &StoreError) -> bool {
+    matches!(
+        error,
+        StoreError::Deleted {
+            frees_itself: true,
+            ..
+        }
+    )
+}
+
 impl KeyCopier for LiveMigration {
     fn source(&self) -> &dyn KeyStore {
         &*self.from
@@ -231,15 +247,19 @@ impl KeyCopier for LiveMigration {
     }
 
     async fn copy_one(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
+        // The cut-over takes this lock for writing, and so waits until the copy has finished.
         let _gate = self.change_gate.read().await;
         self.ensure_in_progress()?;
 
         let _name_lock = self.locks.lock(name).await;
         let outcome = self.reconcile(name).await?;
+        // If a client has used this key, `unlisted` no longer needs to return it.
         self.uses.record_compared(name);
         Ok(outcome)
     }
 
+    /// Returns the keys that clients have used, and that were not compared yet. The old keystore's
+    /// listing may omit them.
     fn unlisted(&self) -> Vec<String> {
         self.uses.pending_names()
     }

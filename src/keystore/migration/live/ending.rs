@@ -59,15 +59,15 @@ pub enum CutOverError {
     Store(#[from] StoreError),
 }
 
-/// Maximum number of differing keys that one comparison collects, to be compared again while key
-/// changes wait. Changes in progress explain only a few differences, so with this many, the second
-/// comparison is expected to find a real one.
+/// Maximum number of differing keys that are collected for the second comparison, during which key
+/// changes wait. It is safe to leave out further ones: changes in progress explain only a few
+/// differences, so this many are expected to include a real one, which fails the cut-over.
 const RECHECKED_KEYS_MAX: usize = 1000;
 
 /// Removes the "incomplete" marker from `store`. Returns only transient errors, after which a retry
 /// may succeed. A permanent failure is only logged.
 async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError> {
-    match markers::erase(store, KeyName::INCOMPLETE).await {
+    match markers::delete(store, KeyName::INCOMPLETE).await {
         Err(error) if !error.is_transient() => {
             tracing::error!(
                 %error,
@@ -164,6 +164,7 @@ impl LiveMigration {
     async fn find_doubtful_keys(&self, next: &dyn KeyStore) -> Result<Vec<String>, StoreError> {
         let listing = whole_listing(&*self.from).await?;
         let mut skipped = SkippedEntries::default();
+        // The keystore lists expired entries separately. They count as deleted keys.
         for name in &listing.expired {
             skipped.add(name, SkipReason::Deleted);
         }
@@ -223,8 +224,15 @@ impl LiveMigration {
         self.check_cut_over(next, incomplete_marker.as_ref())
             .await?;
 
-        let mut differences =
-            find_keys(&*self.from, next, doubtful, KeyComparison::is_difference, 1).await?;
+        let results_max = 1;
+        let mut differences = find_keys(
+            &*self.from,
+            next,
+            doubtful,
+            KeyComparison::is_difference,
+            results_max,
+        )
+        .await?;
         if let Some((name, _)) = differences.pop() {
             // Another program has changed one of the keystores.
             self.mark_incomplete();
@@ -283,11 +291,11 @@ impl LiveMigration {
             return;
         }
 
-        // Mark the new keystore first, because the old keystore's marker records whether both
-        // keystores are marked. `PerhapsInBoth` says that they are, and `Perhaps` doesn't.
+        // The old keystore's marker records whether the new one was marked too. If so, and the new
+        // one's marker is gone at a later start, a server has used the new keystore on its own.
         let is_new_marked = mark_moved(&*self.to, &*self.from, Certainty::Perhaps).await;
         let certainty = if is_new_marked {
-            Certainty::PerhapsInBoth
+            Certainty::PerhapsInOldKeystore
         } else {
             Certainty::Perhaps
         };

@@ -1,9 +1,9 @@
-//! Tracks *suspects*: key names for which a keystore may still execute an abandoned call.
+//! Tracks *suspects*: key names for which the old and the new keystore may differ.
 //!
-//! A call is abandoned if the migration stops waiting for it, such as after a timeout. The old and
-//! the new keystore may then differ for that name. Each key change therefore registers its name
-//! here, and holds a [`ChangeGuard`]. If the change finishes, the name is removed again. Otherwise
-//! it stays until the background task has compared the key in both keystores.
+//! A name becomes a suspect when a change of its key begins, and the change holds a
+//! [`ChangeGuard`]. If the change finishes, the name is removed again. If the migration stops
+//! waiting for a keystore call, such as after a timeout, the call is *abandoned* but may still take
+//! effect. The name then stays until the background task has compared the key in both keystores.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -38,31 +38,42 @@ impl Fingerprint {
 /// State of a key name whose change is in progress, or for which an abandoned call may still take
 /// effect.
 #[derive(Clone, Copy)]
-struct UnsettledKey {
+struct Suspect {
     /// Hash of the value that this process may have written to the new keystore.
     value: Fingerprint,
-    /// When the last keystore call for this key was abandoned. For a call that wasn't abandoned,
-    /// its start time.
+    /// When a change of this key last began or was abandoned. [`RECHECK_DELAY`] counts from here.
     since: Instant,
     /// Whether a call was abandoned. Otherwise, the first change of the key is still in progress.
     is_abandoned: bool,
 }
 
+impl Suspect {
+    fn is_due_for_recheck(&self) -> bool {
+        self.since.elapsed() >= RECHECK_DELAY
+    }
+}
+
 /// All key names whose change is in progress, or for which an abandoned call may still take effect.
 #[derive(Default)]
-pub(super) struct UnsettledKeys(Mutex<HashMap<String, UnsettledKey>>);
+pub(super) struct Suspects(Mutex<HashMap<String, Suspect>>);
 
 /// Guard for a key change in progress. If it is dropped without a call to `end`, the key is
 /// compared again later.
 pub(super) struct ChangeGuard<'a> {
-    suspects: &'a UnsettledKeys,
+    suspects: &'a Suspects,
     name: String,
-    /// Whether an earlier, abandoned call had already made the name a suspect.
+    /// Whether the name was already a suspect, because of an earlier, abandoned call.
     was_suspect: bool,
+    is_tracked: bool,
     has_ended: bool,
 }
 
 impl ChangeGuard<'_> {
+    /// Returns whether the name was recorded as a suspect. It was not if there are too many.
+    pub(super) fn is_tracked(&self) -> bool {
+        self.is_tracked
+    }
+
     /// Marks the change as finished, with a known outcome in both keystores.
     pub(super) fn end(mut self) {
         self.has_ended = true;
@@ -97,18 +108,14 @@ impl Drop for ChangeGuard<'_> {
     }
 }
 
-impl UnsettledKeys {
-    /// Starts tracking a key change that may leave `value` in the new keystore. Returns a guard,
-    /// and whether the name is tracked. It is not tracked if the limit of names is reached.
-    pub(super) fn begin_change(
-        &self,
-        name: KeyName<'_>,
-        value: Fingerprint,
-    ) -> (ChangeGuard<'_>, bool) {
+impl Suspects {
+    /// Starts tracking a key change that may leave `value` in the new keystore. The caller must
+    /// check [`ChangeGuard::is_tracked`].
+    pub(super) fn begin_change(&self, name: KeyName<'_>, value: Fingerprint) -> ChangeGuard<'_> {
         let mut map = self.map();
         // Changes of one name don't overlap, so an existing entry is from an abandoned call.
         let was_suspect = map.contains_key(name.as_str());
-        let suspect = UnsettledKey {
+        let suspect = Suspect {
             value,
             since: Instant::now(),
             is_abandoned: was_suspect,
@@ -119,13 +126,13 @@ impl UnsettledKeys {
             map.insert(name.as_str().to_owned(), suspect);
         }
 
-        let guard = ChangeGuard {
+        ChangeGuard {
             suspects: self,
             name: name.as_str().to_owned(),
             was_suspect,
+            is_tracked,
             has_ended: false,
-        };
-        (guard, is_tracked)
+        }
     }
 
     /// Returns whether this process may have written the value `found` to the new keystore under
@@ -135,12 +142,13 @@ impl UnsettledKeys {
         suspect.is_some_and(|suspect| suspect.value.is_of(found))
     }
 
-    /// Returns the key names that are ready to be compared again, because their abandoned calls can
-    /// no longer be in flight.
+    /// Returns the suspects to compare again: those whose last call began or was abandoned at least
+    /// [`RECHECK_DELAY`] ago. This includes slow changes that are still in progress, whose
+    /// comparison waits for the lock on the name.
     pub(super) fn due_for_recheck(&self) -> Vec<String> {
         self.map()
             .iter()
-            .filter(|(_, suspect)| suspect.since.elapsed() >= RECHECK_DELAY)
+            .filter(|(_, suspect)| suspect.is_due_for_recheck())
             .map(|(name, _)| name.clone())
             .collect()
     }
@@ -149,9 +157,7 @@ impl UnsettledKeys {
     /// meantime.
     pub(super) fn clear(&self, name: &str) {
         let mut map = self.map();
-        // A new call resets `since`, so its name doesn't count as settled.
-        let is_settled = |suspect: &UnsettledKey| suspect.since.elapsed() >= RECHECK_DELAY;
-        if map.get(name).is_some_and(is_settled) {
+        if map.get(name).is_some_and(Suspect::is_due_for_recheck) {
             map.remove(name);
         }
     }
@@ -161,7 +167,7 @@ impl UnsettledKeys {
         self.map().values().any(|suspect| suspect.is_abandoned)
     }
 
-    fn map(&self) -> MutexGuard<'_, HashMap<String, UnsettledKey>> {
+    fn map(&self) -> MutexGuard<'_, HashMap<String, Suspect>> {
         // Ignore poisoning: no operation leaves the map half-updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -5,9 +5,9 @@
 //! if a server is configured with only that keystore. A migration writes *markers* into the
 //! keystores, which say that a keystore is incomplete or that its keys have moved.
 //!
-//! `check_in_use` only checks the markers of a keystore. `ensure_in_use` also removes them, as a
-//! server does that starts to serve the keystore alone. `ensure_pair` is what a server runs when it
-//! starts with a migration.
+//! `check_in_use` only checks the markers of a keystore. `prepare_for_serving` also removes them,
+//! as a server does that starts to serve the keystore alone. `ensure_pair` is what a server runs
+//! when it starts with a migration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use super::{CutOverError, LiveMigration, MigrationStartError, ensure_distinct, ensure_pair};
 use crate::fs::FsStore;
 use crate::limits::LIVE_CUT_OVER_TIMEOUT;
-use crate::migration::markers::{KeystoreUnusable, check_in_use, ensure_in_use};
+use crate::migration::markers::{KeystoreUnusable, check_in_use, prepare_for_serving};
 use crate::testing::fault_store::{FaultStore, Operation};
 use crate::{KeyStore, StoreError};
 
@@ -447,7 +447,7 @@ async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_ol
     fixture.wait_until_complete().await;
     fixture.migration.stop().await;
     let LiveMigrationFixture { old, new, .. } = &fixture;
-    ensure_in_use(&**new, REFUSE_MISSING_KEYS)
+    prepare_for_serving(&**new, REFUSE_MISSING_KEYS)
         .await
         .expect("served alone");
     new.delete(name("key")).await.expect("deleted");
@@ -461,7 +461,7 @@ async fn a_keystore_that_was_served_alone_after_a_stop_is_not_replaced_by_the_ol
     );
     assert!(is_moved, "{refused:?}");
     // The rejected migration has left the new keystore's key unchanged.
-    ensure_in_use(&**new, REFUSE_MISSING_KEYS)
+    prepare_for_serving(&**new, REFUSE_MISSING_KEYS)
         .await
         .expect("served again");
     assert!(has(&**new, "key", "2").await);
@@ -476,7 +476,7 @@ async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
     fixture.wait_until_complete().await;
     fixture.migration.stop().await;
     let LiveMigrationFixture { old, new, .. } = &fixture;
-    ensure_in_use(&**old, ALLOW_MISSING_KEYS)
+    prepare_for_serving(&**old, ALLOW_MISSING_KEYS)
         .await
         .expect("served alone");
     put(&**old, "later", "2").await;
