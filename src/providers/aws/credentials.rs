@@ -28,7 +28,8 @@ impl Credentials {
         })
     }
 
-    /// Returns the credentials, or an error if a part has several lines.
+    /// Returns the credentials, or an error if a part has several lines. Such a part is malformed,
+    /// and can't be sent in an HTTP header.
     pub(super) fn checked(&self) -> Result<&Self, RemoteError> {
         let parts = [
             &self.0.access_key,
@@ -90,11 +91,11 @@ impl AwsAuthenticator {
         let result = result.map_err(|_| {
             RemoteError::Unusable("failed to start the lookup of AWS credentials".to_owned())
         })?;
-        Ok(to_session_token(&result?))
+        Ok(to_issued_token(&result?))
     }
 }
 
-fn to_session_token(sdk_credentials: &SdkCredentials) -> IssuedToken<Credentials> {
+fn to_issued_token(sdk_credentials: &SdkCredentials) -> IssuedToken<Credentials> {
     let secret = |text: &str| SecretString::new(text.to_owned());
     let parts = StaticCredentials {
         access_key: secret(sdk_credentials.access_key_id()),
@@ -134,11 +135,13 @@ impl Authenticator for AwsAuthenticator {
 mod tests {
     use super::*;
 
+    /// A line break at the end of a part is trimmed, and one inside a part is rejected. It never
+    /// acts as a separator that shifts the following parts.
     #[test]
     fn a_line_break_never_turns_the_secret_key_into_the_session_token() {
         let check = |id: &str| {
             let found = SdkCredentials::new(id, "secret\r\n", None, None, "test");
-            to_session_token(&found).secret.checked().cloned()
+            to_issued_token(&found).secret.checked().cloned()
         };
         let trimmed = check("id\n").map(|found| found.for_sdk()).expect("valid");
         assert_eq!(trimmed.access_key_id(), "id");

@@ -20,9 +20,10 @@ pub struct AwsWrappingKey {
     api: Api,
     /// Key ID, ARN or alias.
     key: String,
-    /// The root keys that the service needs in order to start, if it is a Keswick cluster that
-    /// serves the AWS KMS API. A node uses them to detect that it depends on its own cluster.
-    required: RequiredRootKeys,
+    /// The KMS may itself be a Keswick cluster, whose data is encrypted with *root keys*. These are
+    /// the ones that the cluster needs in order to start, as reported in its last response. A node
+    /// uses them to detect that it depends on its own cluster.
+    required_root_keys: RequiredRootKeys,
 }
 
 #[derive(Serialize)]
@@ -74,7 +75,7 @@ impl AwsWrappingKey {
         Ok(Self {
             api: Api::new(KMS, &settings)?,
             key: settings.kms_key,
-            required: RequiredRootKeys::default(),
+            required_root_keys: RequiredRootKeys::default(),
         })
     }
 
@@ -84,15 +85,15 @@ impl AwsWrappingKey {
         body: &impl Serialize,
         action: &str,
     ) -> Result<T, StoreError> {
-        let request =
-            RequiredRootKeys::ask(request(body)?).map_err(|error| error.into_store(STORE))?;
+        let request = RequiredRootKeys::add_query_header(request(body)?)
+            .map_err(|error| error.into_store(STORE))?;
 
         let response = self
             .api
             .call(operation, request)
             .await
             .map_err(|error| error.into_store(STORE))?;
-        self.required.record(&response);
+        self.required_root_keys.record(&response);
 
         match response.status {
             200 => response.json().map_err(|error| error.into_store(STORE)),
@@ -133,7 +134,7 @@ impl WrappingKey for AwsWrappingKey {
     }
 
     fn required_root_keys(&self) -> Vec<RootKeyId> {
-        self.required.ids()
+        self.required_root_keys.ids()
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

@@ -35,7 +35,7 @@ pub(super) enum DeletionOrigin {
 
 impl Api {
     /// Adds the deletion tag to the latest version of the secret `name`, if the secret exists.
-    pub(super) async fn announce_deletion(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+    pub(super) async fn tag_for_deletion(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let Some(listing) = self.listing(versions_path(name), usize::MAX).await? else {
             return Ok(());
         };

@@ -9,6 +9,9 @@
 //! version is the oldest. Readers of a new key wait in the same way, so they never get a version
 //! that later loses the race. Within this process, creates of the same name are serialized.
 //!
+//! A deleted secret can be recovered until it is *purged*. This keystore purges the secrets that it
+//! deletes. If another program has deleted one, it is left for an operator to recover.
+//!
 //! The *markers* that a migration leaves in a keystore are secrets too, but take their own code
 //! path (see `markers`).
 //!
@@ -106,8 +109,8 @@ impl AzureStore {
                 return Err(self.absence_error(name).await);
             };
             if is_young {
-                // Wait at most a second per attempt, because the service's clocks may differ
-                // permanently.
+                // Wait briefly, and check again. If the service's clocks differ, a version can look
+                // young for a long time, so the attempts bound the total wait.
                 sleep(Duration::from_secs(1).min(self.settle_time)).await;
                 continue;
             }
@@ -127,13 +130,15 @@ impl AzureStore {
     /// Returns the error for the secret `name`, which has no versions. That is `NotFound`, unless
     /// another program has deleted a key that an operator can still recover.
     async fn absence_error(&self, name: KeyName<'_>) -> StoreError {
+        // A metadata entry, such as a marker, holds no key that would be worth recovering.
         if is_metadata_entry(name.as_str()) {
             return StoreError::NotFound;
         }
 
         match self.api.deletion_origin(name).await {
+            // The secret is deleted but not purged, and no Keswick server has requested that.
             Ok(Some(DeletionOrigin::Unknown)) => recoverable_error(name),
-            // Ignore an error: the key is certainly absent, and a create checks the origin again.
+            // Ignore an error: the key is certainly absent, and a create repeats this lookup.
             _ => StoreError::NotFound,
         }
     }

@@ -1,8 +1,10 @@
 //! Deletes a key permanently. Key Vault keeps a deleted secret until it is purged.
 //!
-//! A deletion has three steps. It tags the secret, which allows other servers to purge it, then
-//! deletes it, and then purges it. Azure may take long to finish the second step, so a purge that
-//! can't be done in time continues in the background.
+//! A deletion has three steps: it tags the secret, deletes it, and purges it. Azure may take long
+//! to finish the second step, so a purge that can't be done in time continues in the background.
+//!
+//! A deleted secret blocks its name, so a later create on any server may have to purge it. The tag
+//! permits that. An untagged secret may have been deleted by mistake, and stays recoverable.
 
 use std::time::Duration;
 
@@ -36,6 +38,13 @@ pub(super) enum PurgeOutcome {
     BeingDeleted,
 }
 
+/// Failure of the request that deletes a secret.
+struct FailedDeletion {
+    error: StoreError,
+    /// Whether the secret may have been deleted anyway.
+    may_have_deleted: bool,
+}
+
 impl AzureStore {
     /// Deletes the secret `name`. It is purged in the background if that takes long, or if this
     /// call is cancelled.
@@ -47,7 +56,7 @@ impl AzureStore {
         // secret: any create may purge it, and it does no harm if it stays recoverable.
         let is_key = !is_metadata_entry(name.as_str());
         if is_key {
-            match self.api.announce_deletion(name).await {
+            match self.api.tag_for_deletion(name).await {
                 Err(error) if error.is_transient() => return Err(error),
                 // Ignore other errors, such as too many tags: this server purges the secret even
                 // without the tag.
@@ -55,41 +64,25 @@ impl AzureStore {
             }
         }
 
-        // When this guard is dropped, it starts a background purge unless `is_needed` is false.
-        // It must stay true whenever the secret may be deleted but not purged.
-        let mut pending_purge = self.purges.pending(&self.api, name);
-        let request = Request::new(Method::DELETE, path(["secrets", name.as_str()]));
-        let response = self.api.call(request).await.map_err(|error| {
-            pending_purge.is_needed = error.may_have_been_done();
-            error.into_store(STORE)
-        })?;
-
-        let existed = match response.status {
-            200 => true,
-            // An earlier attempt of this request may have deleted the secret.
-            404 if is_key_vault_error(&response) => response.may_have_been_done,
-            409 if is_deletion_conflict(&response) => true,
-            status => {
-                pending_purge.is_needed = status >= 500 || response.may_have_been_done;
-                return Err(error_from_response(&response, "delete a key"));
+        // Dropping this guard starts a background purge, unless `is_needed` has been cleared.
+        let mut background_purge = self.purges.pending(&self.api, name);
+        let existed = match self.delete_secret(name).await {
+            Ok(existed) => existed,
+            Err(failure) => {
+                background_purge.is_needed = failure.may_have_deleted;
+                return Err(failure.error);
             }
         };
 
         // Purge even if there was nothing to delete: an earlier deletion may be incomplete.
         let purge_result = self.purge_with_retries(name).await;
-        pending_purge.is_needed = match &purge_result {
+        background_purge.is_needed = match &purge_result {
             Ok(outcome) => *outcome == PurgeOutcome::BeingDeleted,
             Err(error) => error.is_transient(),
         };
 
         if !existed {
-            // The call succeeds only if the purge has found a deleted secret.
-            return match purge_result {
-                Ok(PurgeOutcome::Done | PurgeOutcome::BeingDeleted) => Ok(ChangeOutcome::default()),
-                Ok(PurgeOutcome::Absent) => Err(StoreError::NotFound),
-                Err(error) if error.is_access_denied() => Err(StoreError::NotFound),
-                Err(error) => Err(error),
-            };
+            return outcome_for_missing_secret(purge_result);
         }
 
         match purge_result {
@@ -104,6 +97,31 @@ impl AzureStore {
             // The key is inaccessible even before it is purged. Creating the key again also purges
             // it.
             _ => Ok(ChangeOutcome::default()),
+        }
+    }
+
+    /// Deletes the secret `name` without purging it. Returns whether the secret existed.
+    async fn delete_secret(&self, name: KeyName<'_>) -> Result<bool, FailedDeletion> {
+        let request = Request::new(Method::DELETE, path(["secrets", name.as_str()]));
+        let response = self
+            .api
+            .call(request)
+            .await
+            .map_err(|error| FailedDeletion {
+                may_have_deleted: error.may_have_been_done(),
+                error: error.into_store(STORE),
+            })?;
+
+        let earlier_attempt_may_have_deleted = response.may_have_been_done;
+        match response.status {
+            200 => Ok(true),
+            // The secret is missing. Assume that it existed if this request may be the cause.
+            404 if is_key_vault_error(&response) => Ok(earlier_attempt_may_have_deleted),
+            409 if is_deletion_conflict(&response) => Ok(true),
+            status => Err(FailedDeletion {
+                may_have_deleted: status >= 500 || earlier_attempt_may_have_deleted,
+                error: error_from_response(&response, "delete a key"),
+            }),
         }
     }
 
@@ -133,6 +151,21 @@ impl Api {
             409 if is_deletion_conflict(&response) => Ok(PurgeOutcome::BeingDeleted),
             _ => Err(error_from_response(&response, "purge a deleted key")),
         }
+    }
+}
+
+/// Returns the result of a deletion that has found no secret to delete. It succeeds only if its
+/// purge has found a secret that was deleted earlier.
+fn outcome_for_missing_secret(
+    purge_result: Result<PurgeOutcome, StoreError>,
+) -> Result<ChangeOutcome, StoreError> {
+    match purge_result {
+        Ok(PurgeOutcome::Done | PurgeOutcome::BeingDeleted) => Ok(ChangeOutcome::default()),
+        Ok(PurgeOutcome::Absent) => Err(StoreError::NotFound),
+        // The permission to purge is optional. Without it, all that is known is that the key is
+        // missing.
+        Err(error) if error.is_access_denied() => Err(StoreError::NotFound),
+        Err(error) => Err(error),
     }
 }
 

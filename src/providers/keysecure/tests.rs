@@ -9,7 +9,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 use serde_json::json;
 
 use super::test_service::{FakeManager, REFRESH_TOKEN, error_response};
-use super::{KeySecureConfig, KeySecureStore};
+use super::{KeySecureConfig, KeySecureStore, PAGE_SIZE};
 use crate::common_tests::common_tests;
 use crate::compatibility_tests;
 
@@ -46,6 +46,7 @@ async fn secrets_and_logins_match_minio_kes() {
         json!({ "dataType": "seed", "material": "CiQKIA==", "name": "key" })
     );
 
+    // Log in a second time, without a domain.
     manager.open().await;
     let log_in = |domain| {
         json!({
@@ -97,9 +98,14 @@ async fn a_delete_without_permission_fails() {
     let manager = FakeManager::start();
     let store = manager.open().await;
     manager.put("key", "value");
+
+    // The manager reports a missing permission as "not found", although the key still exists.
     manager.state().may_delete = false;
     let text = fault_checks::failure(store.delete(name("key")).await);
     assert!(text.contains("NCERRResourceNotFound"), "{text}");
+
+    // If the response to a permitted delete is lost, its retry gets the same "not found". This time
+    // the key is gone, so the delete succeeds.
     manager.state().may_delete = true;
     let is_delete =
         |request: &keswick_test_services::server::FakeRequest| request.method == "DELETE";
@@ -132,13 +138,17 @@ async fn thousands_of_keys_are_listed_page_by_page() {
     let store = manager.open().await;
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 5000);
-    assert_eq!(manager.server.count("GET /api/v1/vault/secrets?"), 25);
+    assert_eq!(
+        manager.server.count("GET /api/v1/vault/secrets?"),
+        5000 / PAGE_SIZE
+    );
 }
 
 /// A deletion shifts later secrets across page boundaries, so the listing must start over.
 #[tokio::test]
 async fn a_listing_misses_no_name_during_concurrent_deletions() {
     let manager = FakeManager::start();
+    // The keys fill a little more than two pages of 200.
     for number in 0..450 {
         manager.put(&format!("key-{number:04}"), "value");
     }
@@ -146,6 +156,7 @@ async fn a_listing_misses_no_name_during_concurrent_deletions() {
     manager.state().delete_while_listing = vec!["key-0001".to_owned(), "key-0002".to_owned()];
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 448);
+    // This was the first name of the second page, until a deletion moved it to the first page.
     assert!(page.names.contains(&"key-0200".to_owned()));
 }
 
@@ -226,5 +237,6 @@ async fn timed_short_lived_tokens_are_replaced_before_they_expire() {
         );
     }
     let log_ins = manager.state().log_ins.len();
+    // Tokens that last 2 s need at least 3 logins in 5 s. Ten would mean needless logins.
     assert!((3..10).contains(&log_ins), "{log_ins} log-ins");
 }

@@ -33,7 +33,7 @@ impl Api {
     /// Sends `request` with the session token and namespace. If Vault reports a replication index,
     /// the response is never staler than an earlier one.
     pub(super) async fn call(&self, request: Request) -> Result<RemoteResponse, RemoteError> {
-        self.send(request, Freshness::AsBefore).await
+        self.send(request, Freshness::MayBeStale).await
     }
 
     /// Sends a request that must not be served from a standby's stale data.

@@ -56,7 +56,10 @@ impl Engine {
     pub(super) async fn open(&self, api: &Api, token: &Token) -> Result<(), RestOpenError> {
         let request = in_namespace(self.mount_request(), &api.namespace)
             .and_then(|request| with_token(request, token.expose()))
-            .and_then(|request| api.progress.require_freshness(Freshness::AsBefore, request))
+            .and_then(|request| {
+                api.progress
+                    .require_freshness(Freshness::MayBeStale, request)
+            })
             .map_err(|error| setting_error("namespace", error.to_string()))?;
 
         // Don't use `api.call`, which logs in again after a 403. That wouldn't help here.

@@ -84,6 +84,8 @@ pub struct VaultStore {
 }
 
 impl VaultStore {
+    /// Reads the key `name`, and decrypts it if the transit engine has wrapped it. `freshness` says
+    /// whether a stale standby may serve the first read.
     async fn read_value(
         &self,
         name: KeyName<'_>,
@@ -102,6 +104,7 @@ impl VaultStore {
             EntryState::Key(stored) => stored,
             EntryState::Absent => return Err(StoreError::NotFound),
             EntryState::Deleted => return Err(soft_deleted_error(name)),
+            // Later versions of the entry have displaced version 1, which is the key.
             EntryState::Pruned { latest } => return Err(pruned_error(name, latest)),
         };
 
@@ -118,12 +121,28 @@ impl VaultStore {
 
         match (&self.transit, is_wrapped(text.expose())) {
             (_, false) => Ok(SecretBytes::new(text.expose().as_bytes().to_vec())),
-            (Some(transit), true) => transit.unwrap(&self.api, text.expose(), None).await,
+            (Some(transit), true) => {
+                let required_root_keys = None;
+                transit
+                    .unwrap(&self.api, text.expose(), required_root_keys)
+                    .await
+            }
             (None, true) => Err(failed(format!(
                 "the key '{name}' is wrapped by a transit engine, but keystore.vault.transit is \
                  not configured"
             ))),
         }
+    }
+
+    /// Like [`Self::page`], but waits and retries if a page after the first hits Vault's rate
+    /// limit. A caller that restarts a long listing would only hit the limit again.
+    async fn page_with_retries(
+        &self,
+        query: String,
+        waiter: &QuotaWaiter,
+    ) -> Result<Vec<String>, StoreError> {
+        let may_retry = || query != FIRST_PAGE;
+        waiter.run_while(may_retry, || self.page(&query)).await
     }
 
     /// Returns the entries on the page of the listing that `query` selects.
@@ -140,8 +159,8 @@ impl VaultStore {
             return Err(refused(&response, "list keys"));
         }
 
-        // `process_names` needs the number of names to decide where to run the parser. Estimate it
-        // at 32 bytes per name. The closure owns the response, and hands it back.
+        // `process_names` runs the parser on a blocking thread if there are many names. Estimate
+        // their number at 32 bytes per name. The closure hands the response back for error reports.
         let count = response.body.len() / 32;
         let parse = move || (response.json::<Reply<Names>>(), response);
         let (reply, response) = keswick_keystore::remote::process_names(count, parse).await;
@@ -220,14 +239,10 @@ impl RemoteStore for VaultStore {
         &self.api.client
     }
 
+    /// Lists the key names. May stop early once it has `enough` of them.
     async fn names(&self, enough: usize) -> Result<Vec<String>, StoreError> {
-        // If a later page hits Vault's rate limit, wait and retry that page instead of failing. A
-        // caller that restarts a long listing would only hit the limit again.
         let waiter = &QuotaWaiter::default();
-        let fetch = |query: String| async move {
-            let is_later_page = || query != FIRST_PAGE;
-            waiter.run_while(is_later_page, || self.page(&query)).await
-        };
+        let fetch = move |query: String| self.page_with_retries(query, waiter);
         let listing = all_entries(enough, |error| error.into_store(STORE), fetch).await;
 
         // Callers treat unlisted keys as nonexistent, so check that the engine was not replaced by
@@ -275,7 +290,7 @@ impl RemoteStore for VaultStore {
     async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         // A standby may still have a key that this server has deleted.
         let freshness = match self.deleted.find(name.as_str()) {
-            WasDeleted::No => Freshness::AsBefore,
+            WasDeleted::No => Freshness::MayBeStale,
             WasDeleted::Yes | WasDeleted::Perhaps => Freshness::Newest,
         };
         self.read_value(name, freshness).await

@@ -25,8 +25,8 @@ pub(super) struct ReplicationProgress {
 /// How recent the data behind a response must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Freshness {
-    /// At least as recent as every earlier response.
-    AsBefore,
+    /// Possibly behind the active node, but at least as recent as every earlier response.
+    MayBeStale,
     /// Fully up to date, as on the active node.
     Newest,
 }
@@ -84,7 +84,7 @@ impl ReplicationProgress {
         };
 
         let value = match freshness {
-            Freshness::AsBefore => newest.value,
+            Freshness::MayBeStale => newest.value,
             // No node ever reaches this index, so a standby always forwards. The active node serves
             // the request regardless.
             Freshness::Newest => u64::MAX,
@@ -151,7 +151,7 @@ mod tests {
         let cluster = "ad13633d-a898-4964-423b-2ac192f6aa85";
         record_index(&progress, &encode_index_header(cluster, 7));
         assert_eq!(
-            required_index(&progress, Freshness::AsBefore),
+            required_index(&progress, Freshness::MayBeStale),
             index(cluster, 39)
         );
         assert_eq!(
@@ -160,7 +160,7 @@ mod tests {
         );
         record_index(&progress, &encode_index_header("another", 7));
         assert_eq!(
-            required_index(&progress, Freshness::AsBefore),
+            required_index(&progress, Freshness::MayBeStale),
             index("another", 7)
         );
     }

@@ -29,7 +29,7 @@ pub(super) enum EntryState {
     Absent,
     /// The first version was soft-deleted by hand, and the entry's history still exists.
     Deleted,
-    /// The first version has been pruned from the history. `latest` is the newest version number.
+    /// The first version has been pruned from the history. `latest` is the highest version number.
     Pruned {
         latest: u64,
     },
@@ -54,7 +54,7 @@ enum VersionLookup {
 }
 
 impl VaultStore {
-    /// Reads the key with one request. With [`Freshness::AsBefore`], the response may come from a
+    /// Reads the key with one request. With [`Freshness::MayBeStale`], the response may come from a
     /// stale standby.
     pub(super) async fn read_once(
         &self,
@@ -69,7 +69,7 @@ impl VaultStore {
         let cluster_before = self.api.progress.cluster();
         let request = Request::new(Method::GET, path);
         let response = match freshness {
-            Freshness::AsBefore => self.api.call(request).await,
+            Freshness::MayBeStale => self.api.call(request).await,
             Freshness::Newest => self.api.call_newest(request).await,
         };
         let response = response.map_err(|error| error.into_store(STORE))?;
@@ -110,6 +110,8 @@ impl VaultStore {
             KvVersion::V2 => self.read_v2_entry(name).await,
         };
 
+        // `Failed` means that Vault has responded with an error. A missing or replaced engine may
+        // be the cause, so check the engine in that case too.
         let has_vault_responded = matches!(state, Ok(_) | Err(StoreError::Failed { .. }));
         if has_vault_responded {
             self.engine.check(&self.api).await?;
@@ -119,7 +121,10 @@ impl VaultStore {
     }
 
     async fn read_v1_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
-        match self.read_newest(self.layout.item(name), name).await? {
+        match self
+            .read_from_active_node(self.layout.item(name), name)
+            .await?
+        {
             VersionLookup::Text(text, version) => Ok(EntryState::key(text, version)),
             VersionLookup::Nothing | VersionLookup::Deleted => Ok(EntryState::Absent),
         }
@@ -128,17 +133,17 @@ impl VaultStore {
     /// Reads a key from K/V version 2, where it is stored as the entry's first version. If only
     /// later versions exist, reports the key as pruned rather than absent.
     async fn read_v2_entry(&self, name: KeyName<'_>) -> Result<EntryState, StoreError> {
-        let Some(newest) = self.latest_version(name).await? else {
+        let Some(latest_entry) = self.latest_version(name).await? else {
             return Ok(EntryState::Absent);
         };
-        let latest = newest.metadata.version.unwrap_or(1);
+        let latest = latest_entry.metadata.version.unwrap_or(1);
         // An entry is foreign if it belongs to another program.
-        let is_foreign = newest
+        let is_foreign = latest_entry
             .data
             .is_some_and(|fields| !may_hold_key(&fields, name));
 
         let path = self.layout.first_version(name);
-        match self.read_newest(path, name).await? {
+        match self.read_from_active_node(path, name).await? {
             VersionLookup::Text(text, version) => Ok(EntryState::key(text, version)),
             VersionLookup::Deleted => Ok(EntryState::Deleted),
             // The entry had only version 1, and was deleted between the two reads.
@@ -175,7 +180,7 @@ impl VaultStore {
     }
 
     /// Reads the version at `path` from the active node.
-    async fn read_newest(
+    async fn read_from_active_node(
         &self,
         path: String,
         name: KeyName<'_>,

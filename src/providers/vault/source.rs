@@ -4,8 +4,7 @@
 //! newest keys. If the servers report a replication index, a request demands the newest data, which
 //! makes a standby forward it. Otherwise the request is sent to the active node's own address.
 
-use std::convert::identity;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
@@ -33,9 +32,9 @@ pub struct SourceEngine {
     /// Path of the engine, starting with `/v1/`.
     engine: String,
     progress: ReplicationProgress,
-    /// Set once a response has shown whether the servers report their replication index.
-    has_responded: OnceLock<()>,
-    quota: QuotaWaiter,
+    /// Whether a response has shown if the servers report their replication index.
+    has_probed: AtomicBool,
+    rate_limit_waiter: QuotaWaiter,
     /// Called each time that a request waits for a rate limit.
     pub on_wait: fn(),
 }
@@ -68,8 +67,8 @@ impl SourceEngine {
             client: HttpClient::new(settings).map_err(|error| error.to_string())?,
             token,
             progress: ReplicationProgress::default(),
-            has_responded: OnceLock::new(),
-            quota: QuotaWaiter::default(),
+            has_probed: AtomicBool::new(false),
+            rate_limit_waiter: QuotaWaiter::default(),
             on_wait: || {},
             namespace: namespace.to_owned(),
             engine: engine_path(&[], mount, &[]).ok_or("the mount must not contain '..'")?,
@@ -102,32 +101,39 @@ impl SourceEngine {
         let request = with_token(request, self.token.expose())?;
         let what = format!("failed to {what}");
 
-        // The waiter repeats an attempt that fails because of a rate limit. So an attempt fails
-        // only for status 429, and wraps every other result, even an error, in `Ok`.
+        // An attempt returns `Err` only to make the waiter repeat it. `Ok` holds the final result.
         let attempt = || async {
-            let result = match self.send_to_active_node(&request).await {
-                Ok(response) if matches!(response.status, 200..300) => Ok(response),
-                Ok(response) => Err(refusal(&response, &what)),
-                Err(error) => Err(error),
-            };
-
-            match result {
-                Err(error @ RemoteError::Refused { status: 429, .. }) => {
+            match self.send_expecting_success(&request, &what).await {
+                Err(rate_limited @ RemoteError::Refused { status: 429, .. }) => {
                     (self.on_wait)();
-                    Err(error.into_store(STORE))
+                    Err(rate_limited.into_store(STORE))
                 }
-                result => Ok(result),
+                final_result => Ok(final_result),
             }
         };
 
-        let Ok(result) = self.quota.run(attempt).await else {
-            return Err(RemoteError::Refused {
+        let outcome = self.rate_limit_waiter.run(attempt).await;
+        match outcome {
+            Ok(final_result) => final_result,
+            Err(_still_rate_limited) => Err(RemoteError::Refused {
                 what,
                 status: 429,
                 message: "the rate limit does not end".to_owned(),
-            });
-        };
-        result
+            }),
+        }
+    }
+
+    /// Sends `request` to the active node, and turns a status other than 2xx into an error.
+    async fn send_expecting_success(
+        &self,
+        request: &Request,
+        what: &str,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let response = self.send_to_active_node(request).await?;
+        match response.status {
+            200..300 => Ok(response),
+            _ => Err(refusal(&response, what)),
+        }
     }
 
     /// Returns all entries of the folder at the URL path `folder`. A missing folder has none.
@@ -139,28 +145,32 @@ impl SourceEngine {
                 response => Ok(data::<Names>(&response?)?.keys),
             }
         };
-        all_entries(usize::MAX, identity, fetch).await
+        let entries_max = usize::MAX;
+        let keep_error = |error: RemoteError| error;
+        all_entries(entries_max, keep_error, fetch).await
     }
 
     async fn send_to_active_node(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
         // Send the very first read as a probe, to learn whether the servers report a replication
         // index. The response may be stale, so the read is repeated below unless it has failed.
-        if request.is_read() && self.has_responded.get().is_none() {
+        if request.is_read() && !self.has_probed.load(Ordering::Acquire) {
             let response = self.client.send(request).await?;
             if !matches!(response.status, 200..300 | 404) {
                 return Ok(response);
             }
             self.progress.record_index(&response.headers);
-            self.has_responded.get_or_init(|| ());
+            self.has_probed.store(true, Ordering::Release);
         }
 
         let active = ActiveNode {
             client: &self.client,
             setting: "--from",
         };
+        // The cluster's ID comes with the replication index, so it is known only if there is one.
         let reports_index = self.progress.cluster().is_some();
         let response = if !reports_index && let Some(address) = active.find().await? {
             let response = self.client.send_once_to(request, &address).await?;
+            // If the node is no longer active, its response may have been stale.
             active.confirm(&address).await?;
             response
         } else {

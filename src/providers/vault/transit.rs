@@ -80,7 +80,7 @@ impl TransitKeyPaths {
         };
         let mut request = transit_request(&self.decrypt, &body);
         if required.is_some() {
-            request = request.and_then(RequiredRootKeys::ask);
+            request = request.and_then(RequiredRootKeys::add_query_header);
         }
 
         let response = send(api, request, "unwrap a key with transit").await?;

@@ -15,7 +15,10 @@ use super::transit::TransitKeyPaths;
 pub struct VaultWrappingKey {
     api: Api,
     transit: TransitKeyPaths,
-    required: RequiredRootKeys,
+    /// The transit service may itself be a Keswick cluster, whose data is encrypted with *root
+    /// keys*. Each `unwrap` records here which of them that cluster needs in order to start. A node
+    /// uses them to detect that it depends on its own cluster. Stays empty with a real Vault.
+    required_root_keys: RequiredRootKeys,
 }
 
 impl VaultWrappingKey {
@@ -35,7 +38,7 @@ impl VaultWrappingKey {
         Ok(Self {
             api: Api::new(config)?,
             transit,
-            required: RequiredRootKeys::default(),
+            required_root_keys: RequiredRootKeys::default(),
         })
     }
 }
@@ -53,13 +56,13 @@ impl WrappingKey for VaultWrappingKey {
             let text = std::str::from_utf8(wrapped)
                 .map_err(|_| failed("the transit engine has not wrapped this"))?;
             self.transit
-                .unwrap(&self.api, text, Some(&self.required))
+                .unwrap(&self.api, text, Some(&self.required_root_keys))
                 .await
         })
     }
 
     fn required_root_keys(&self) -> Vec<RootKeyId> {
-        self.required.ids()
+        self.required_root_keys.ids()
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

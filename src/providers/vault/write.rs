@@ -6,6 +6,9 @@
 //!
 //! A created key must be permanent. If Vault would delete the new entry automatically, the create
 //! removes it and fails.
+//!
+//! Standbys may have stale data, so `call_newest` and `read_authoritative` require the state of the
+//! active node. An entry is *pruned* if later versions have displaced version 1, which is the key.
 
 use http::Method;
 use keswick_base::name::KeyName;
@@ -63,13 +66,11 @@ impl VaultStore {
                 self.scheduled_deletion_of(name).await?
             }
             Ok(response) => {
-                let error = refusal(&response, "create a key");
-                self.resolve_failed_create(error, response.may_have_been_done, name, text)
-                    .await?;
+                self.resolve_error_response(&response, name, text).await?;
                 self.scheduled_deletion_of(name).await?
             }
             Err(error) => {
-                self.resolve_failed_create(error, false, name, text).await?;
+                self.resolve_missing_response(error, name, text).await?;
                 self.scheduled_deletion_of(name).await?
             }
         };
@@ -116,26 +117,18 @@ impl VaultStore {
         name: KeyName<'_>,
         text: &str,
     ) -> Result<(), StoreError> {
+        let earlier_attempt_may_have_applied = response.may_have_been_done;
         match self.read_authoritative(name).await {
             Ok(EntryState::Key(stored))
-                if response.may_have_been_done && stored.text.expose() == text =>
+                if earlier_attempt_may_have_applied && stored.text.expose() == text =>
             {
                 Ok(())
             }
             Ok(EntryState::Key(_)) => Err(StoreError::Exists),
             Ok(EntryState::Deleted) => Err(soft_deleted_error(name)),
             Ok(EntryState::Pruned { latest }) => Err(pruned_error(name, latest)),
-            // The failed check-and-set proves that an entry exists, even though it can't be read.
-            Err(_) if response.status == 400 => Err(StoreError::Exists),
-            // The entry existed a moment ago, or a stale standby still has it.
-            Ok(EntryState::Absent) if response.status == 400 => Err(StoreError::Unavailable {
-                store: STORE,
-                source: format!("the key '{name}' was deleted while being created").into(),
-            }),
-            // If Vault is unavailable, for example without an active node, report that instead of
-            // the conflict.
-            Err(error @ StoreError::Unavailable { .. }) => Err(error),
-            Ok(EntryState::Absent) | Err(_) => Err(refused(response, "create a key")),
+            Ok(EntryState::Absent) => Err(conflict_with_absent_entry(response, name)),
+            Err(read_error) => Err(conflict_with_unreadable_entry(response, read_error)),
         }
     }
 
@@ -148,20 +141,37 @@ impl VaultStore {
         }
     }
 
-    /// Determines whether a failed create took effect anyway. Reads the key back if this attempt or
-    /// an earlier one may have been applied.
-    async fn resolve_failed_create(
+    /// Determines whether a create took effect in spite of its error `response`. Reads the key back
+    /// if the last attempt or an earlier one may have been applied.
+    async fn resolve_error_response(
         &self,
-        error: RemoteError,
-        may_have_been_done: bool,
+        response: &RemoteResponse,
         name: KeyName<'_>,
         text: &str,
     ) -> Result<(), StoreError> {
-        let is_uncertain = may_have_been_done || error.may_have_been_done();
-        let error = error.into_store(STORE);
-        if !is_uncertain {
-            return Err(error);
+        let error: RemoteError = refusal(response, "create a key");
+        let earlier_attempt_may_have_applied = response.may_have_been_done;
+        if !earlier_attempt_may_have_applied && !error.may_have_been_done() {
+            return Err(error.into_store(STORE));
         }
+
+        let error = error.into_store(STORE);
+        resolve_uncertain_create(text.as_bytes(), error, self.stored_text(name)).await
+    }
+
+    /// Determines whether a create took effect although it ended with `error` instead of a
+    /// response. Reads the key back if any attempt may have been applied.
+    async fn resolve_missing_response(
+        &self,
+        error: RemoteError,
+        name: KeyName<'_>,
+        text: &str,
+    ) -> Result<(), StoreError> {
+        if !error.may_have_been_done() {
+            return Err(error.into_store(STORE));
+        }
+
+        let error = error.into_store(STORE);
         resolve_uncertain_create(text.as_bytes(), error, self.stored_text(name)).await
     }
 
@@ -194,12 +204,8 @@ impl VaultStore {
             Ok(response) if response.status == 403 => {
                 self.resolve_conflict(&response, name, text).await
             }
-            Ok(response) => {
-                let error = refusal(&response, "create a key");
-                self.resolve_failed_create(error, response.may_have_been_done, name, text)
-                    .await
-            }
-            Err(error) => self.resolve_failed_create(error, false, name, text).await,
+            Ok(response) => self.resolve_error_response(&response, name, text).await,
+            Err(error) => self.resolve_missing_response(error, name, text).await,
         }
     }
 
@@ -240,6 +246,31 @@ impl VaultStore {
             }
             _ => Err(refused(&response, "delete a key")),
         }
+    }
+}
+
+/// Returns the error for a create that got the conflict `response`, if the entry is then absent.
+fn conflict_with_absent_entry(response: &RemoteResponse, name: KeyName<'_>) -> StoreError {
+    match response.status {
+        // The check-and-set failed: the entry existed a moment ago, or a stale standby has it.
+        400 => StoreError::Unavailable {
+            store: STORE,
+            source: format!("the key '{name}' was deleted while being created").into(),
+        },
+        _ => refused(response, "create a key"),
+    }
+}
+
+/// Returns the error for a create that got the conflict `response`, if the entry can't be read.
+fn conflict_with_unreadable_entry(response: &RemoteResponse, read_error: StoreError) -> StoreError {
+    if response.status == 400 {
+        // The failed check-and-set proves that an entry exists.
+        StoreError::Exists
+    } else if matches!(read_error, StoreError::Unavailable { .. }) {
+        // Report the outage, such as a missing active node, instead of the 403.
+        read_error
+    } else {
+        refused(response, "create a key")
     }
 }
 

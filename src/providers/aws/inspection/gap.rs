@@ -30,7 +30,8 @@ pub enum Obstacle {
     ServerError,
     /// The store can't use its key server.
     KeyServer,
-    /// The store can't decrypt an object that the request needs. A listing doesn't name it.
+    /// The store can't decrypt an object that the request needs. If a listing fails for this
+    /// reason, the error doesn't say which object it is.
     UnreadableObject,
     /// The user lacks a right.
     Denied,
@@ -44,11 +45,12 @@ pub enum Obstacle {
     Console,
     /// The bucket doesn't exist, or has no object with the prefix.
     NotFound,
-    /// The object is in a remote tier, which the user has not allowed to read.
+    /// The object is in a remote tier (another storage service), and the user has not allowed the
+    /// diagnosis to read remote tiers.
     Tier,
     /// The store can't read the object from its remote tier.
     TierFailure,
-    /// The start of the bucket has no object from which a sample can be taken.
+    /// The bucket's first entries are empty objects or delete markers, so none suits a test read.
     NoSample,
     /// The name of the object can't be requested.
     Name,

@@ -1,4 +1,7 @@
 //! MinIO's own routes for the state of its key server, and of a key.
+//!
+//! The *store* is the object store under diagnosis, which may or may not be a MinIO. A [`Gap`] is
+//! the reason why something about it could not be checked.
 
 use std::collections::BTreeMap;
 
@@ -64,8 +67,11 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if the store doesn't respond, or may be a MinIO that the request has not reached or
-    /// that refuses it.
+    /// [`Gap`] in these cases:
+    ///
+    /// * The store doesn't respond.
+    /// * MinIO refuses the request.
+    /// * The response doesn't show whether the store is a MinIO, such as the error of a proxy.
     pub async fn kms_status(&self) -> Result<KmsStatus, Gap> {
         let response = self.get("/minio/kms/v1/status".to_owned()).await?;
         if let (200, Ok(status)) = (response.status, response.json::<StatusResponse>()) {
@@ -79,7 +85,7 @@ impl InspectedStore {
             }));
         }
 
-        let gap = StoreError::refusal(&response, "query the key server");
+        let gap: Gap = StoreError::refusal(&response, "query the key server");
 
         // MinIO's own routes report errors as JSON.
         let has_minio_error = response.json::<StoreError>().is_ok();

@@ -2,6 +2,9 @@
 //!
 //! A store may have moved an object's content to a *remote tier*, which is another storage service.
 //! Such content is only read if the caller allows it.
+//!
+//! A [`Gap`] is the reason why an object could not be checked, and its [`Obstacle`] is the class of
+//! that reason.
 
 use std::time::Duration;
 
@@ -184,21 +187,21 @@ impl InspectedStore {
             return Ok(None);
         }
 
-        // Blame the object for an S3 error that has no other known cause, such as the credentials,
-        // an overload or the form of the request.
         let mut gap = StoreError::refusal(response, "read the object");
-        let is_about_object = matches!(gap.obstacle, Obstacle::ServerError | Obstacle::Unexpected)
-            && !error.code.is_empty()
-            && !REQUEST_ERRORS.contains(&&*error.code);
+        let is_about_object = is_about_object(&error, gap.obstacle);
 
-        if version.is_remote && (is_about_object || error.code == "InvalidObjectState") {
+        // With this code, S3 reports content that is archived and must be restored first.
+        let is_archived = error.code == "InvalidObjectState";
+        if version.is_remote && (is_about_object || is_archived) {
             gap.obstacle = Obstacle::TierFailure;
-            Err(gap)
-        } else if is_about_object && matches!(response.status, 400 | 500 | 501) {
-            Ok(Some(unreadable()))
-        } else {
-            Err(gap)
+            return Err(gap);
         }
+
+        // Other statuses, such as a 502 or 504 from a gateway, don't prove a fault of the object.
+        if is_about_object && matches!(response.status, 400 | 500 | 501) {
+            return Ok(Some(unreadable()));
+        }
+        Err(gap)
     }
 
     /// Returns the name of the key of `version`, or `None` if the store names none. MinIO names it
@@ -223,6 +226,14 @@ impl InspectedStore {
                 .is_none_or(|last| last.name == version.name);
         Ok(page.versions.iter().any(is_same) || has_more_versions)
     }
+}
+
+/// Returns whether `error` is an S3 error for which only the object remains as a cause. That rules
+/// out errors about the credentials, an overload or the form of the request.
+fn is_about_object(error: &StoreError, obstacle: Obstacle) -> bool {
+    matches!(obstacle, Obstacle::ServerError | Obstacle::Unexpected)
+        && !error.code.is_empty()
+        && !REQUEST_ERRORS.contains(&&*error.code)
 }
 
 fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, Gap> {

@@ -8,6 +8,8 @@ use super::{create, failure, get};
 use crate::aws::test_service::{FakeAws, SECRET, error};
 use crate::aws::{AwsSettings, AwsStore, StaticCredentials};
 
+const WRONG_SECRET: &str = "geheim";
+
 async fn open_error(settings: AwsSettings) -> String {
     AwsStore::open(settings)
         .await
@@ -83,16 +85,20 @@ async fn an_endpoint_that_is_not_secrets_manager_is_rejected() {
 #[tokio::test]
 async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
     let aws = FakeAws::start();
+
+    // The access key is unknown.
     let text = open_error(with_credentials(&aws, "AKIDOTHER", SECRET, "")).await;
     assert!(
         text.starts_with("keystore.aws.secretsmanager.credentials: "),
         "{text}"
     );
 
+    // The secret key is wrong. AWS reports that as an invalid signature, just like a wrong region,
+    // so the error names the region.
     let text = open_error(with_credentials(
         &aws,
         crate::aws::test_service::ACCESS,
-        "geheim",
+        WRONG_SECRET,
         "",
     ))
     .await;
@@ -101,11 +107,13 @@ async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
         "{text}"
     );
     assert!(text.contains("InvalidSignatureException"), "{text}");
-    assert!(!text.contains("geheim"), "{text}");
+    assert!(!text.contains(WRONG_SECRET), "{text}");
 
+    // The secret key is missing.
     let text = open_error(with_credentials(&aws, "AKID", "", "")).await;
     assert!(text.contains("must both be set"), "{text}");
 
+    // The region is wrong.
     let mut settings = aws.settings();
     settings.region = "us-east-1".to_owned();
     let text = open_error(settings).await;

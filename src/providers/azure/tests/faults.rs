@@ -1,4 +1,8 @@
 //! Tests of the Azure keystore with network and vault failures.
+//!
+//! `inject(fault, n)` applies a fault to the next `n` requests. `failure` asserts that a result is
+//! an error other than `NotFound` or `Exists`. `vault.add` takes the name, version, creation time
+//! and value of a secret.
 
 use std::time::Duration;
 
@@ -9,6 +13,12 @@ use serde_json::json;
 
 use super::{create, failure, get};
 use crate::azure::test_service::{FakeVault, error_response};
+
+/// Number of times that the keystore sends a request before it gives up.
+const ALL_ATTEMPTS: usize = 3;
+
+/// Time after which the keystore gives up on a request, including all attempts.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn no_fault_is_reported_as_a_missing_key() {
@@ -31,15 +41,15 @@ async fn no_fault_is_reported_as_a_missing_key() {
 
     for fault in &faults {
         let store = vault.open().await;
-        vault.server.inject(fault, 3);
+        vault.server.inject(fault, ALL_ATTEMPTS);
         failure(get(&store, "key").await);
         vault.server.clear_faults();
 
-        vault.server.inject(fault, 3);
+        vault.server.inject(fault, ALL_ATTEMPTS);
         failure(store.list("", None, 10).await);
         vault.server.clear_faults();
 
-        vault.server.inject(fault, 3);
+        vault.server.inject(fault, ALL_ATTEMPTS);
         failure(create(&store, "key", "value").await);
         vault.server.clear_faults();
 
@@ -66,9 +76,11 @@ async fn an_unreadable_version_is_not_reported_as_missing() {
         let store = vault.open().await;
         let is_read =
             |request: &keswick_test_services::server::FakeRequest| request.path.ends_with("/key/1");
+        // The keystore starts over several times if a listed version is missing.
+        let more_than_all_reads = 10;
         vault
             .server
-            .inject_for(is_read, &Fault::Answer(response), 10);
+            .inject_for(is_read, &Fault::Answer(response), more_than_all_reads);
         failure(get(&store, "key").await);
         vault.server.clear_faults();
     }
@@ -103,10 +115,11 @@ async fn an_unresponsive_vault_times_out_as_unreachable() {
     let vault = FakeVault::start();
     vault.add("key", "1", 1_700_000_000, "value");
     let store = vault.open().await;
-    vault.server.inject(&Fault::Hang, 3);
+    vault.server.inject(&Fault::Hang, ALL_ATTEMPTS);
     let (result, duration) = with_paused_clock(get(&store, "key")).await;
     assert!(matches!(result, Err(StoreError::Unreachable { .. })));
-    assert!(duration < Duration::from_secs(12), "{duration:?}");
+    let margin = Duration::from_secs(2);
+    assert!(duration < REQUEST_TIMEOUT + margin, "{duration:?}");
     vault.server.clear_faults();
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }
@@ -146,6 +159,7 @@ async fn errors_do_not_leak_secrets() {
     );
     let error = store.get(super::name("key")).await.err().expect("an error");
     let text = format!("{error} {error:?}");
+    // The access tokens of the fake vault begin with "token-".
     assert!(
         !text.contains("geheim") && !text.contains("token-"),
         "{text}"

@@ -1,5 +1,8 @@
 //! Tests against a vault with quotas, slow deletion and purge protection. They use the real delays,
 //! in scaled time.
+//!
+//! A *marker* is an entry with which a migration labels a keystore as incomplete. `check_in_use`
+//! checks that a keystore may be used, and so fails if it has a marker.
 
 use std::time::Duration;
 
@@ -21,6 +24,11 @@ fn start() -> FakeVault {
     let vault = FakeVault::start();
     vault.state().apply_limits();
     vault
+}
+
+fn add_key(vault: &FakeVault, key: &str) {
+    let (version, created_at) = ("1", 1_700_000_000);
+    vault.add(key, version, created_at, "value");
 }
 
 async fn open(vault: &FakeVault) -> AzureStore {
@@ -48,11 +56,11 @@ async fn the_requests_of_a_server_do_not_grow_with_the_keys() {
     for count in [30, 3000] {
         let vault = start();
         for number in 0..count {
-            vault.add(&format!("key-{number}"), "1", 1_700_000_000, "value");
+            add_key(&vault, &format!("key-{number}"));
         }
         let store = open(&vault).await;
         check_in_use(&store).await.expect("no marker");
-        assert!(!is_empty(&store, &[]).await);
+        assert!(!is_empty(&store, /* likely names */ &[]).await);
         assert!(matches!(sample_names(&store).await, LookupResult::There(_)));
         store.status().await.expect("up");
         create(&store, "new", "value").await.expect("created");
@@ -61,18 +69,27 @@ async fn the_requests_of_a_server_do_not_grow_with_the_keys() {
     assert_eq!(requests[0], requests[1]);
 }
 
-/// A node of a cluster cancels a deletion after four seconds at the latest.
+/// The vault takes 10 s to finish a deletion. The keystore waits 1.5 s for that, and then leaves
+/// the purge to a background task. So a caller that waits 3 s gets a result, which is within the
+/// 4 s that a node of a cluster allows. A caller that waits 0.5 s cancels the call.
 #[tokio::test(start_paused = true)]
 async fn a_slow_deletion_ends_in_time_and_is_purged_even_if_it_is_cancelled() {
     scale_time();
     let vault = start();
     let store = open(&vault).await;
-    for (key, millis, finishes) in [("awaited", 3000, true), ("cancelled", 500, false)] {
-        vault.add(key, "1", 1_700_000_000, "value");
-        let deleted = timeout(Duration::from_millis(millis), store.delete(name(key))).await;
+    for (key, timeout_millis, finishes) in [("awaited", 3000, true), ("cancelled", 500, false)] {
+        add_key(&vault, key);
+        let deleted = timeout(
+            Duration::from_millis(timeout_millis),
+            store.delete(name(key)),
+        )
+        .await;
         assert_eq!(matches!(deleted, Ok(Ok(()))), finishes, "{deleted:?}");
+        // In both cases, the secret is deleted but not purged yet.
         assert!(vault.state().deleted.contains(key));
     }
+
+    // `secrets` includes the deleted secrets, so it is empty only after both purges.
     sleep(Duration::from_secs(20)).await;
     assert!(vault.state().secrets.is_empty());
 }
@@ -87,11 +104,14 @@ async fn markers_are_written_and_removed_repeatedly_despite_purge_protection() {
         mark_incomplete(&store, &source).await.expect("marked");
         let refused = check_in_use(&open(&vault).await).await.expect_err("marked");
         assert!(refused.to_string().contains("incomplete"), "{round}");
+
+        // An existing marker is not overwritten.
         let other = SecretBytes::new(b"other".to_vec());
         let again = store.create(KeyName::INCOMPLETE, other).await;
         assert!(matches!(again, Err(StoreError::Exists)), "{again:?}");
+
         mark_complete(&store).await.expect("removed");
         check_in_use(&open(&vault).await).await.expect("no marker");
     }
-    assert!(is_empty(&store, &[]).await);
+    assert!(is_empty(&store, /* likely names */ &[]).await);
 }

@@ -270,8 +270,8 @@ async fn timed_an_unreachable_vault_does_not_prevent_startup_and_is_found_later(
     let text = failure(get(&store, "key").await);
     assert!(text.contains("unreachable"), "{text}");
 
-    // Start a server at the vault's address. The keystore must notice that the address is reachable
-    // now.
+    // Start a server at the vault's address. It is not a vault, so reads still fail. But once the
+    // keystore has reached it, the error is about Key Vault instead of an unreachable address.
     let server = FakeServer::start_at(
         address,
         None,
@@ -310,5 +310,6 @@ async fn timed_short_lived_tokens_are_renewed_in_time() {
         assert_eq!(get(&store, "key").await.expect("a value"), "value");
     }
     let log_ins = vault.state().log_ins.len();
+    // Tokens that last 2 s need at least 3 logins in 5 s. Ten would mean needless logins.
     assert!((3..10).contains(&log_ins), "{log_ins} log-ins");
 }

@@ -8,6 +8,11 @@ use serde_json::json;
 use super::{create, failure, get, name};
 use crate::gcp::test_service::{FakeGcp, adds_version, creates_secret, error, is_api_call};
 
+/// Number of times that the keystore sends a request before it gives up.
+const ALL_ATTEMPTS: usize = 3;
+
+/// `ResetAfter` drops the connection after the request has taken effect, `Truncate` cuts off the
+/// response, and `Reset` drops the connection before the request takes effect.
 const CONNECTION_FAULTS: [Fault; 3] = [Fault::ResetAfter, Fault::Truncate, Fault::Reset];
 
 #[tokio::test]
@@ -80,15 +85,18 @@ async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
 async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
-    gcp.server.inject_for(adds_version, &Fault::ResetAfter, 3);
+    gcp.server
+        .inject_for(adds_version, &Fault::ResetAfter, ALL_ATTEMPTS);
     create(&store, "mine", "value")
         .await
         .expect("created despite the lost responses");
     assert_eq!(get(&store, "mine").await.expect("a value"), "value");
+    // The lost responses have not opened the circuit breaker, so further reads work too.
     get(&store, "mine").await.expect("the circuit is closed");
 
     // This time no attempt reaches the service.
-    gcp.server.inject_for(adds_version, &Fault::Reset, 3);
+    gcp.server
+        .inject_for(adds_version, &Fault::Reset, ALL_ATTEMPTS);
     let unknown = create(&store, "nobody", "value").await;
     assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
     let absent = get(&store, "nobody").await;
@@ -101,7 +109,8 @@ async fn a_secret_that_cannot_be_read_is_not_reported_as_an_existing_key() {
     let store = gcp.open().await;
     gcp.server.inject_for(creates_secret, &Fault::ResetAfter, 1);
     let reads_version = |request: &FakeRequest| request.path.ends_with(":access");
-    gcp.server.inject_for(reads_version, &Fault::Reset, 3);
+    gcp.server
+        .inject_for(reads_version, &Fault::Reset, ALL_ATTEMPTS);
     let unknown = create(&store, "key", "mine").await;
     assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
 }
@@ -132,10 +141,14 @@ async fn a_partial_listing_is_an_error() {
     for number in 0..2500 {
         gcp.state().put(&format!("key-{number}"), &["value"]);
     }
+
+    // A page has 1000 names, and the fake's page token is the offset.
     let is_last_page = |request: &FakeRequest| request.parameter("pageToken") == Some("2000");
     let denied = Fault::Answer(error(403, "PERMISSION_DENIED", "no"));
-    gcp.server.inject_for(is_last_page, &denied, 2);
+    gcp.server.inject_for(is_last_page, &denied, ALL_ATTEMPTS);
+    // Even a listing of 10 names reads all pages, because the keystore sorts the names itself.
     failure(store.list("", None, 10).await);
+
     gcp.server.clear_faults();
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 2500);

@@ -180,8 +180,12 @@ async fn a_stale_standby_does_not_bring_back_a_deleted_key() {
             let (own, other) = (super::name("own"), super::name("others"));
             store.delete(own).await.expect("deleted");
             other_store.delete(other).await.expect("deleted");
+
+            // The keystore remembers its own deletions, so a plain read bypasses the stale data.
             let absent = store.get(own).await;
             assert!(matches!(absent, Err(StoreError::NotFound)), "{version}");
+
+            // Only `get_newest` is sure to notice another server's deletion.
             let absent = store.get_newest(other).await;
             assert!(matches!(absent, Err(StoreError::NotFound)), "{version}");
         }
@@ -225,6 +229,8 @@ async fn a_failed_engine_lookup_does_not_hide_a_recreated_engine() {
             .server
             .inject_for(|request| request.path.contains("/mounts/"), &fault, times);
     };
+
+    // The lookup at startup fails, so the keystore learns the engine's ID only during the create.
     fail_lookups(404, 1);
     let store = vault.open("v2").await;
     create(&store, "old", "value").await.expect("created");
@@ -233,6 +239,7 @@ async fn a_failed_engine_lookup_does_not_hide_a_recreated_engine() {
     let text = failure(get(&store, "old").await);
     assert!(text.contains("disabled and enabled again"), "{text}");
 
+    // While all lookups and their retries fail, nothing is written to the recreated engine.
     fail_lookups(429, 100);
     assert!(create(&store, "old", "another value").await.is_err());
     assert!(vault.state().entries.is_empty());

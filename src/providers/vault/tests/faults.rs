@@ -153,6 +153,8 @@ async fn timed_a_sealed_server_is_unavailable_until_it_is_unsealed() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "value").await.expect("created");
+
+    // Fail often enough to open the circuit breaker.
     vault.state().sealed = true;
     for _ in 0..8 {
         let sealed = get(&store, "key").await;
@@ -161,6 +163,7 @@ async fn timed_a_sealed_server_is_unavailable_until_it_is_unsealed() {
     let status = store.status().await;
     assert!(matches!(&status, Err(StoreError::Unreachable { .. })));
     assert!(failure(status).contains("sealed"));
+
     vault.state().sealed = false;
     store
         .status()
@@ -230,7 +233,7 @@ async fn a_request_is_retried_if_the_node_lacks_a_new_token() {
 #[tokio::test]
 async fn requests_fail_over_from_a_server_without_a_leader() {
     let vault = FakeVault::start();
-    let standby = vault.standby(true);
+    let standby = vault.standby(/* reports_index */ true);
     let message = "local node not active but active cluster node not found";
     standby.inject(&Fault::Answer(error(500, message)), 1000);
     let mut config = vault.config("v2");

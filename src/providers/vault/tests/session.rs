@@ -28,17 +28,21 @@ async fn a_revoked_token_is_replaced_without_a_failed_request() {
 #[tokio::test]
 async fn a_login_rejected_by_a_standby_is_retried() {
     let vault = FakeVault::start();
-    let standby = vault.standby(true);
+    let standby = vault.standby(/* reports_index */ true);
     let denied = FakeResponse::json(403, &serde_json::json!({ "errors": ["permission denied"] }));
     let fault = Fault::Answer(denied);
     let is_log_in = |request: &FakeRequest| request.path.ends_with("/login");
+    // Each node rejects the first login that it receives.
     for server in [&standby, &vault.server] {
         server.inject_for(is_log_in, &fault, 1);
     }
+
+    // A rejection by the standby is retried.
     let mut config = vault.config("v2");
     config.endpoints = vec![standby.url()];
     let store = VaultStore::open(config).await.expect("a store");
     create(&store, "key", "value").await.expect("created");
+
     // A rejection by the active node is final.
     let refused = VaultStore::open(vault.config("v2"))
         .await
@@ -55,14 +59,19 @@ async fn an_expired_secret_id_does_not_lock_the_role() {
     let store = vault.open("v2").await;
     vault.state().secret = "a new one";
     vault.state().revoke();
+
+    // Read once a minute, well within the hour for which a rejection suspends logins.
     for _ in 0..15 {
         let text = failure(get(&store, "key").await);
+        // The error explains why the keystore does not try to log in again.
         assert!(text.contains("locks the role"), "{text}");
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(60)).await;
         tokio::time::resume();
     }
     assert_eq!(vault.state().refusals, 1);
+
+    // Another server, which has the new secret ID, can still log in.
     vault.open("v2").await;
 }
 
@@ -92,6 +101,7 @@ async fn a_needlessly_replaced_token_is_revoked() {
     let is_denied = |request: &FakeRequest| {
         request.path.contains("/data/") || request.path.ends_with("/lookup-self")
     };
+    // Deny the read, the lookup of the token, and the repeated read after the new login.
     vault.server.inject_for(is_denied, &denied, 3);
     failure(get(&store, "key").await);
     assert_eq!(vault.state().log_ins, 2);

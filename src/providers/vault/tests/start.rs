@@ -8,6 +8,8 @@ use crate::vault::config::{KubernetesTokenSource, VaultAuthMethod};
 use crate::vault::test_service::FakeVault;
 use crate::vault::{VaultConfig, VaultStore};
 
+const WRONG_SECRET_ID: &str = "wrong";
+
 async fn open_error(config: VaultConfig) -> String {
     VaultStore::open(config)
         .await
@@ -62,7 +64,7 @@ async fn startup_errors_name_the_wrong_setting() {
             "keystore.vault.tls: open /nowhere: no such file",
         ),
         (
-            |config| config.login = approle("wrong"),
+            |config| config.login = approle(WRONG_SECRET_ID),
             "keystore.vault.approle: failed to log in: log in: HTTP 400: invalid role or secret ID",
         ),
         (
@@ -74,16 +76,16 @@ async fn startup_errors_name_the_wrong_setting() {
     for (change, expected) in cases {
         let error = open_error(changed_config(change)).await;
         assert!(error.starts_with(expected), "{error}");
-        assert!(!error.contains("wrong"), "{error}");
+        assert!(!error.contains(WRONG_SECRET_ID), "a leak: {error}");
     }
 }
 
-fn approle(id: &str) -> VaultAuthMethod {
+fn approle(secret_id: &str) -> VaultAuthMethod {
     VaultAuthMethod::AppRole {
         engine: "approle".to_owned(),
         namespace: String::new(),
         id: secret("role-id"),
-        secret: secret(id),
+        secret: secret(secret_id),
     }
 }
 
