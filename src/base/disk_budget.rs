@@ -83,10 +83,10 @@ impl DiskBudget {
 
     /// Returns this budget, given that a rewritten database would have about `new_bytes`.
     ///
-    /// If the database is more than a third larger than that, the excess counts as former tables
-    /// that large changes have left behind, and is added to `copy_bytes`. Without this correction,
-    /// the excess would count twice: it has already taken free space, and would also raise the
-    /// reserve for changes.
+    /// If the database is more than a third larger than that, the excess is taken to be former
+    /// tables that large changes have left behind. They already occupy the space that is reserved
+    /// for a second copy. The excess is therefore added to `copy_bytes`, which
+    /// [`Self::reserve_for`] subtracts from the reserve for changes.
     #[must_use]
     pub fn with_new_database(self, new_bytes: u64) -> Self {
         let excess = self
@@ -123,13 +123,11 @@ impl DiskBudget {
         free_bytes >= self.reserve_for(purpose).saturating_add(bytes)
     }
 
-    /// Returns the free space that a scheduled snapshot should leave in addition to its reserve,
-    /// so that a large change can write a new table of `table_bytes`. That is twice the amount by
-    /// which the database would grow.
-    ///
-    /// The database grows until it can hold two tables, and then reuses the space of the former
-    /// one. A single change adds at most one table.
+    /// Returns the extra free space that a scheduled snapshot should leave, so that a later large
+    /// change can still write a new table of `table_bytes`.
     pub fn headroom_for_table(&self, table_bytes: u64) -> u64 {
+        // The database grows until it can hold two tables, and then reuses the space of the former
+        // one. A single change adds at most one table.
         let two_tables = 2 * table_bytes;
         let growth = two_tables
             .saturating_sub(self.database_bytes)
@@ -162,8 +160,10 @@ pub fn new_database_bytes(records: u64, bytes: u64) -> u64 {
 }
 
 /// Returns the space for receiving a Raft snapshot of `bytes`, and for a new table with its state.
-/// The table's size depends on the number of records, which is not known before. Only a nearly full
-/// disk must have space for the worst case.
+///
+/// The table's size depends on the number of records, which is not known in advance. Normally the
+/// smallest size is assumed, because the reserve for changes absorbs an underestimate. A disk that
+/// `is_nearly_full` no longer has that whole reserve, so the largest size is assumed.
 pub fn installation_bytes(bytes: u64, is_nearly_full: bool) -> u64 {
     // Small records usually take two to three times their size, so this includes a margin.
     let largest_table = bytes * 7 / 2;

@@ -2,6 +2,10 @@
 //!
 //! `state_bytes` is the most memory that a cluster's replicated state takes on a node. It is 0 for
 //! a server that is not part of a cluster.
+//!
+//! While the state is small, the budgets are *overcommitted*: each may take nearly the whole limit,
+//! so together they exceed it. This avoids refusing a request that would fit. As the state grows,
+//! the budgets shrink to shares that fit into the limit together.
 
 #[cfg(debug_assertions)]
 use std::sync::OnceLock;
@@ -44,9 +48,9 @@ const SERVING_BYTES: u64 = 64 * MIB;
 /// Smallest sum of the budgets. It applies even if the predicted peak exceeds the limit.
 const SPARE_BYTES_MIN: u64 = 32 * MIB;
 
-/// Bytes that an overlapping budget loses for each byte of state. The overlap thus ends before the
-/// state takes a quarter of the limit. See [`MemoryBudgets::within`].
-const OVERLAP_LOSS_PER_STATE_BYTE: u64 = 4;
+/// Bytes by which an overcommitted budget shrinks for each byte of state. Overcommitting thus ends
+/// before the state takes a quarter of the limit.
+const OVERCOMMIT_DECREASE_PER_STATE_BYTE: u64 = 4;
 
 /// Memory that is assumed for each open connection.
 const BYTES_PER_CONNECTION: u64 = 48 << 10;
@@ -73,15 +77,21 @@ pub fn limit() -> Option<u64> {
 
 /// Returns the memory that a node needs for a start or a snapshot while it serves clients.
 pub fn needed_bytes(state_bytes: u64) -> u64 {
-    // Count at least one byte, because 0 would mean a server that is not part of a cluster.
-    predicted_peak(state_bytes.max(1)) + SERVING_BYTES.min(state_bytes / 4)
+    // Even an empty state takes some memory.
+    predicted_node_peak(state_bytes.max(1)) + SERVING_BYTES.min(state_bytes / 4)
 }
 
 /// Returns the peak of a server that has no clients.
 fn predicted_peak(state_bytes: u64) -> u64 {
     if state_bytes == 0 {
-        return IDLE_BYTES;
+        IDLE_BYTES
+    } else {
+        predicted_node_peak(state_bytes)
     }
+}
+
+/// Returns the peak of a cluster node that has no clients.
+fn predicted_node_peak(state_bytes: u64) -> u64 {
     let caches =
         CACHES.map(|cache| (state_bytes * cache.bytes_per_state_byte).min(cache.bytes_max));
     IDLE_BYTES + NODE_BYTES + state_bytes + caches.iter().sum::<u64>()
@@ -92,7 +102,8 @@ fn predicted_peak(state_bytes: u64) -> u64 {
 pub struct MemoryBudgets {
     /// Large requests are accepted until all requests in flight take this many bytes.
     pub large_requests: usize,
-    /// Further bytes for small requests. Clients with a policy get as much again.
+    /// Size of a reserve beyond `large_requests` that only small requests may use. There are two
+    /// such reserves, one of them only for clients with a policy.
     pub small_requests: usize,
     /// Bytes for the buffers of unknown clients and of clients that don't read their responses.
     pub connection_buffers: usize,
@@ -105,19 +116,18 @@ pub struct MemoryBudgets {
 impl MemoryBudgets {
     /// Divides the memory that `limit` leaves beside the predicted peak.
     ///
-    /// With a small state, the budgets overlap on purpose, so that no request is refused that would
-    /// fit: each one except `small_requests` may take nearly the whole limit. As the state grows,
-    /// the budgets shrink to shares that fit together.
+    /// Each budget is its share of that memory, or the overcommitted budget if that is larger.
+    /// `small_requests` is never overcommitted.
     pub fn within(limit: Option<u64>, state_bytes: u64) -> Self {
         let limit = limit.unwrap_or(u64::MAX);
         let spare = limit
             .saturating_sub(predicted_peak(state_bytes))
             .max(SPARE_BYTES_MIN);
-        let overlapping_budget =
-            limit.saturating_sub(IDLE_BYTES + OVERLAP_LOSS_PER_STATE_BYTE * state_bytes);
+        let overcommitted_budget =
+            limit.saturating_sub(IDLE_BYTES + OVERCOMMIT_DECREASE_PER_STATE_BYTE * state_bytes);
 
         // The shares add up to 16 sixteenths, because `small_requests` is available twice.
-        let share = |sixteenths: u64| (spare / 16 * sixteenths).max(overlapping_budget);
+        let share = |sixteenths: u64| (spare / 16 * sixteenths).max(overcommitted_budget);
         let to_size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             large_requests: to_size(share(4)),

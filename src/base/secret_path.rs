@@ -8,7 +8,8 @@ use crate::stored_name::StoredName;
 /// fit into 255 bytes.
 pub const SECRET_PATH_BYTES_MAX: usize = 200;
 
-/// The text is not a valid path. The message omits it, because clients search errors for words.
+/// The text is not a valid path. The message doesn't quote the path, because clients classify
+/// errors by searching the message for certain words, which a path could contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "invalid path: MOUNT/PATH can have {SECRET_PATH_BYTES_MAX} bytes of letters, digits and \

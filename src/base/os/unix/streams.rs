@@ -11,7 +11,7 @@ use rustix::termios::{self, InputModes, LocalModes, OptionalActions, SpecialCode
 ///
 /// # Errors
 ///
-/// Fails if the stream is closed, or if a shell may have changed its bytes.
+/// Fails if the stream is closed.
 pub fn binary_input() -> io::Result<File> {
     io::stdin().as_fd().try_clone_to_owned().map(File::from)
 }
@@ -20,7 +20,7 @@ pub fn binary_input() -> io::Result<File> {
 ///
 /// # Errors
 ///
-/// Fails if the stream is closed, or if a shell may change its bytes.
+/// Fails if the stream is closed.
 pub fn binary_output() -> io::Result<File> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
