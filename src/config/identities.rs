@@ -50,9 +50,7 @@ impl IdentityReader {
     pub(crate) fn admin(&mut self, text: &str) -> Identity {
         let admin = self.normalize_unless_duplicate(text);
         if !admin.is_key_hash() && !NO_ADMIN.contains(&user_input::trim_input(text)) {
-            // A valid identity is left unnormalized only if another setting has it, too.
-            let is_duplicate = Identity::from_user_input(text).is_key_hash();
-            let mistake = if is_duplicate {
+            let mistake = if self.is_duplicate(text) {
                 "also has a policy, or is a proxy".to_owned()
             } else {
                 describe_mistake(text).unwrap_or_else(|| "is not the identity of a key".to_owned())
@@ -81,17 +79,22 @@ impl IdentityReader {
         identities
     }
 
-    /// Normalizes an identity, unless its canonical form also appears in the configuration. In that
-    /// case only the canonical entry takes effect.
-    ///
-    /// Older releases ignored other spellings, so existing configurations may contain both.
+    /// Normalizes an identity. A duplicate is deliberately left as it is, so that it matches no
+    /// client and only the canonical entry takes effect.
     fn normalize_unless_duplicate(&self, text: &str) -> Identity {
-        let identity = Identity::from_user_input(text);
-        if identity.as_str() != text && self.canonical.contains(&identity) {
+        if self.is_duplicate(text) {
             Identity::from(text)
         } else {
-            identity
+            Identity::from_user_input(text)
         }
+    }
+
+    /// Returns whether `text` is another spelling of an identity that the configuration also has in
+    /// its canonical form. Older releases ignored other spellings, so existing configurations may
+    /// contain both.
+    fn is_duplicate(&self, text: &str) -> bool {
+        let identity = Identity::from_user_input(text);
+        identity.as_str() != text && self.canonical.contains(&identity)
     }
 
     fn warn(&mut self, text: String) {

@@ -316,7 +316,11 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
 fn pattern_problem(key: &str, text: &str, is_in_list: bool) -> Option<&'static str> {
     let is_account = matches!(key, "namespaces" | "service_accounts");
     let is_name_char = |char| matches!(char, 'a'..='z' | '0'..='9' | '-' | '.' | '*');
-    if text.contains(',') && (is_account || !is_in_list) {
+    // A claim can contain a comma, and inside a list the comma is probably intended. A name in
+    // Kubernetes never contains one.
+    let is_comma_plausible = is_in_list && !is_account;
+
+    if text.contains(',') && !is_comma_plausible {
         Some("which counts as one value with a comma; write a list, such as [a, b]")
     } else if is_account && !text.chars().all(is_name_char) {
         Some("which no name in Kubernetes can match")
@@ -340,6 +344,7 @@ fn read_patterns(
         _ => std::slice::from_ref(node),
     };
 
+    let is_in_list = matches!(node.kind, Kind::Sequence(_));
     let mut patterns = Patterns::default();
     for item in items {
         let text = reader.text(item);
@@ -349,7 +354,7 @@ fn read_patterns(
             ));
         }
 
-        if let Some(problem) = pattern_problem(key, &text, matches!(node.kind, Kind::Sequence(_))) {
+        if let Some(problem) = pattern_problem(key, &text, is_in_list) {
             reader.warn(
                 item.at,
                 format!("'{}' has the value '{text}', {problem}", role.path_of(key)),
@@ -370,9 +375,9 @@ mod tests {
     #[test]
     fn another_api_server_does_not_get_the_token_of_the_pod() {
         let yaml = b"transit: {login: {kubernetes: {address: 'https://other'}}}";
-        let error = parse(yaml, &|_| Some("443".to_owned()))
-            .err()
-            .expect("an error");
+        // Every variable is set, including the two by which a pod is recognized.
+        let pod_environment = |_: &str| Some("443".to_owned());
+        let error = parse(yaml, &pod_environment).err().expect("an error");
         assert!(
             error.to_string().contains("'token_file' are required"),
             "{error}"

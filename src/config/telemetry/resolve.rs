@@ -1,4 +1,8 @@
 //! Merges and validates the telemetry settings from the configuration file and the environment.
+//!
+//! The file takes precedence. A setting can have several environment variables, so most fields of
+//! the environment are lists. [`IgnoredVariables::first_valid`] returns the value of the first
+//! variable that parses, and records a warning for each invalid variable before it.
 
 use std::time::Duration;
 
@@ -66,19 +70,19 @@ impl RawTelemetryConfig {
     /// [`ConfigError::Telemetry`] if a setting of the file is inconsistent with another setting.
     pub(crate) fn resolve(self) -> Result<TelemetryConfig, ConfigError> {
         let environment = self.environment;
-        let mut ignored = IgnoredVariables::default();
+        let mut variables = IgnoredVariables::default();
 
         let traces = self
             .traces
             .export
-            .resolve(&environment.traces, &TRACES, &mut ignored)?;
-        let metrics = self
-            .metrics
-            .export
-            .resolve(&environment.metrics, &METRICS, &mut ignored)?;
+            .resolve(&environment.traces, &TRACES, &mut variables)?;
+        let metrics =
+            self.metrics
+                .export
+                .resolve(&environment.metrics, &METRICS, &mut variables)?;
 
         let resource = if traces.is_some() || metrics.is_some() {
-            resolve_resource(self.service, self.attributes, &environment, &mut ignored)
+            resolve_resource(self.service, self.attributes, &environment, &mut variables)
         } else {
             Vec::new()
         };
@@ -87,16 +91,16 @@ impl RawTelemetryConfig {
             traces: match traces {
                 Some(export) => Some(TracesConfig {
                     export: export.with_resource(resource.clone()),
-                    sampling: resolve_sampling(self.traces.sampling, &environment, &mut ignored)?,
+                    sampling: resolve_sampling(self.traces.sampling, &environment, &mut variables)?,
                 }),
                 None => None,
             },
             metrics: metrics.map(|export| MetricsConfig {
                 export: export.with_resource(resource),
-                interval: resolve_interval(self.metrics.interval, &environment, &mut ignored),
+                interval: resolve_interval(self.metrics.interval, &environment, &mut variables),
             }),
             metric_keys: self.metric_keys,
-            warnings: ignored.into_warnings(),
+            warnings: variables.into_warnings(),
         })
     }
 }
@@ -114,7 +118,7 @@ impl RawExportConfig {
         self,
         environment: &ExportEnvironment,
         signal: &Signal,
-        ignored: &mut IgnoredVariables,
+        variables: &mut IgnoredVariables,
     ) -> Result<Option<ExportConfig>, ConfigError> {
         let has_endpoint = !self.endpoint.is_empty()
             || !environment.endpoint.is_empty()
@@ -124,31 +128,20 @@ impl RawExportConfig {
         }
 
         let protocol = self.protocol.or_else(|| {
-            ignored.first_valid(&environment.protocol, |text| {
+            variables.first_valid(&environment.protocol, |text| {
                 let unknown = || "is neither 'grpc' nor 'http/protobuf'".to_owned();
                 parse_protocol(text).ok_or_else(unknown)
             })
         });
 
-        let resolve_endpoint = |text: &str, origin| full_endpoint(text, protocol, origin, signal);
-        let target = match self.endpoint.as_str() {
-            "" => {
-                let signal_endpoint = ignored.first_valid(&environment.endpoint, |text| {
-                    resolve_endpoint(text, Origin::OneSignal)
-                });
-                signal_endpoint.or_else(|| {
-                    ignored.first_valid(&environment.common_endpoint, |text| {
-                        resolve_endpoint(text, Origin::AllSignals)
-                    })
-                })
-            }
-            text => {
-                let result = resolve_endpoint(text, Origin::File);
-                let key = format!("{}.endpoint", signal.section);
-                Some(result.map_err(|problem| invalid(&key, &problem))?)
-            }
+        let endpoint_and_protocol = if self.endpoint.is_empty() {
+            endpoint_from_environment(environment, protocol, signal, variables)
+        } else {
+            let key = format!("{}.endpoint", signal.section);
+            let result = full_endpoint(&self.endpoint, protocol, Origin::File, signal);
+            Some(result.map_err(|problem| invalid(&key, &problem))?)
         };
-        let Some((endpoint, protocol)) = target else {
+        let Some((endpoint, protocol)) = endpoint_and_protocol else {
             return Ok(None);
         };
 
@@ -156,7 +149,7 @@ impl RawExportConfig {
             endpoint,
             protocol,
             headers: match self.headers {
-                headers if headers.is_empty() => ignored
+                headers if headers.is_empty() => variables
                     .first_valid(&environment.headers, parse_headers)
                     .unwrap_or_default(),
                 headers => headers,
@@ -167,13 +160,28 @@ impl RawExportConfig {
             },
             timeout: match self.timeout {
                 Some(timeout) => timeout,
-                None => ignored
+                None => variables
                     .first_valid(&environment.timeout, parse_millis)
                     .unwrap_or(EXPORT_TIMEOUT),
             },
             resource: Vec::new(),
         }))
     }
+}
+
+/// Returns the export URL and its protocol from the variable of `signal`, or else from the variable
+/// for all signals. Returns `None` if neither is valid.
+fn endpoint_from_environment(
+    environment: &ExportEnvironment,
+    protocol: Option<Protocol>,
+    signal: &Signal,
+    variables: &mut IgnoredVariables,
+) -> Option<(String, Protocol)> {
+    let parse_own = |text: &str| full_endpoint(text, protocol, Origin::OneSignal, signal);
+    let parse_common = |text: &str| full_endpoint(text, protocol, Origin::AllSignals, signal);
+    variables
+        .first_valid(&environment.endpoint, parse_own)
+        .or_else(|| variables.first_valid(&environment.common_endpoint, parse_common))
 }
 
 /// Parses `grpc`, `http` or `http/protobuf`. JSON over HTTP is not supported.
@@ -262,7 +270,7 @@ fn parse_millis(text: &str) -> Result<Duration, String> {
 fn resolve_interval(
     configured: Option<Duration>,
     environment: &Environment,
-    ignored: &mut IgnoredVariables,
+    variables: &mut IgnoredVariables,
 ) -> Duration {
     let parse = |text: &str| {
         let interval = parse_millis(text)?;
@@ -273,7 +281,7 @@ fn resolve_interval(
         }
     };
     configured
-        .or_else(|| ignored.first_valid(&environment.interval, parse))
+        .or_else(|| variables.first_valid(&environment.interval, parse))
         .unwrap_or(METRIC_EXPORT_INTERVAL)
 }
 
@@ -319,17 +327,17 @@ impl Sampler {
 fn resolve_sampling(
     configured: Option<f64>,
     environment: &Environment,
-    ignored: &mut IgnoredVariables,
+    variables: &mut IgnoredVariables,
 ) -> Result<Sampling, ConfigError> {
     let sampler = configured
         .map(Sampler::parent_based)
-        .or_else(|| ignored.first_valid(&environment.sampler, Sampler::parse))
+        .or_else(|| variables.first_valid(&environment.sampler, Sampler::parse))
         .unwrap_or(Sampler::parent_based(RATIO_DEFAULT));
 
     // The specification's default for `OTEL_TRACES_SAMPLER_ARG` is 1.
     let ratio = sampler
         .ratio
-        .or_else(|| ignored.first_valid(&environment.sampler_argument, parse_ratio))
+        .or_else(|| variables.first_valid(&environment.sampler_argument, parse_ratio))
         .unwrap_or(1.0);
 
     Sampling::new(ratio, sampler.follows_caller).ok_or_else(|| {
@@ -344,9 +352,9 @@ fn resolve_resource(
     service: String,
     attributes: Vec<(String, String)>,
     environment: &Environment,
-    ignored: &mut IgnoredVariables,
+    variables: &mut IgnoredVariables,
 ) -> Vec<(String, String)> {
-    let mut resource = ignored
+    let mut resource = variables
         .first_valid(&environment.resource, parse_key_value_pairs)
         .unwrap_or_default();
 

@@ -113,8 +113,11 @@ fn every_setting_is_in_the_manual() {
     assert!(unknown.is_empty(), "no settings: {unknown:?}");
 }
 
-/// Support bundles hide a text that `listing.rs` doesn't know. If this test fails for a new setting
-/// that is not secret, add the setting to `PUBLIC_SETTINGS` in that file.
+/// A support bundle contains a *listing* of the configuration. It shows `(hidden)` for the value of
+/// every string setting that is not in `PUBLIC_SETTINGS` in `listing.rs`.
+///
+/// This test notices a new `cluster` setting that is hidden by accident. If the setting is not
+/// secret, add it to `PUBLIC_SETTINGS`.
 #[test]
 fn only_known_cluster_settings_are_hidden_from_the_listing() {
     let is_hidden = |name: &&str| {
@@ -129,6 +132,8 @@ fn only_known_cluster_settings_are_hidden_from_the_listing() {
         .filter(|name| !name.contains('.'))
         .filter(is_hidden)
         .collect();
+
+    // These are the known cases. They are not secret, but `PUBLIC_SETTINGS` doesn't have them.
     assert_eq!(
         hidden,
         ["low_memory", "raise_level_after", "site", "without_quorum"]
