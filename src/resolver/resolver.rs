@@ -48,8 +48,11 @@ impl Resolver {
         }
     }
 
-    /// Returns the current addresses of `host`, or with TLS its last ones if the lookup is slow or
-    /// fails. The caller limits the time. If it gives up, the next call can use the result.
+    /// Looks up the addresses of `host`. With [`Security::Tls`], returns the last known addresses
+    /// if the lookup is slow or fails.
+    ///
+    /// This function has no timeout. If the caller cancels it, the lookup continues, and a later
+    /// call can use its result.
     ///
     /// # Errors
     ///
@@ -90,8 +93,8 @@ impl Resolver {
     }
 
     /// Looks up interchangeable `hosts` in advance, so that their first lookups don't count against
-    /// the timeout of a request. Returns when one of them has an address. Waits only for first
-    /// lookups, and only for a limited time.
+    /// the timeout of a request. Returns as soon as one host has an address. Waits only for hosts
+    /// that have never had a result, and only for a limited time.
     pub async fn prefetch(&self, hosts: &[impl AsRef<str>]) {
         let mut has_address = false;
         let mut lookups = FuturesUnordered::new();
@@ -114,8 +117,8 @@ impl Resolver {
         self.names().get(host)?.error()
     }
 
-    /// Adds to the `message` about a failed connection to `host` that the lookup may be the cause,
-    /// unless the lookup has succeeded.
+    /// Appends the lookup error of `host`, if there is one, to `message`, which describes a failed
+    /// connection. Doesn't repeat an error that `message` already contains.
     pub fn explain(&self, host: &str, message: String) -> String {
         match self.error_of(host).map(|error| error.to_string()) {
             Some(cause) if !message.contains(&cause) => format!("{message}; {cause}"),

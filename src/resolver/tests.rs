@@ -1,5 +1,9 @@
 //! Tests the resolver with lookups whose results and times the test decides.
 //!
+//! Each call of `resolve` starts a lookup, unless one is running. With `Plain`, the call waits for
+//! that lookup and returns its result. With `Tls`, it returns the earlier addresses, if there are
+//! any, when the lookup fails or takes more than a moment. The lookup continues in the background.
+//!
 //! A lookup blocks until the test sends its result, and fails once the sender is dropped. Hosts are
 //! written as the last byte of a loopback address: `respond(&responses, &[1])` makes the next
 //! lookup return 127.0.0.1, and `address(1, 7)` is 127.0.0.1:7.
@@ -64,6 +68,8 @@ async fn connected_address(resolver: &Resolver, port: u16) -> io::Result<SocketA
 async fn callers_that_give_up_share_one_lookup_whose_result_later_calls_use() {
     let (lookup, responses) = scripted_lookup();
     let resolver = Resolver::new(Arc::clone(&lookup));
+
+    // Each caller polls once and gives up.
     for _ in 0..100 {
         assert!(resolver.resolve("a", 7, Tls).now_or_never().is_none());
     }
@@ -77,10 +83,11 @@ async fn callers_that_give_up_share_one_lookup_whose_result_later_calls_use() {
         "timed out; the lookup of the name 'a' has not finished"
     );
 
+    // Let the lookup finish. `prefetch` waits for it without starting another one.
     respond(&responses, &[1]);
     resolver.prefetch(&["a"]).await;
 
-    // The second lookup gets no response.
+    // These calls start a new lookup that never finishes, and return the earlier addresses.
     assert_eq!(resolver.resolve("a", 7, Tls).await, Ok(vec![address(1, 7)]));
     assert_eq!(
         resolver.resolve_blocking("a", 8, Tls),
@@ -103,11 +110,14 @@ async fn a_failed_lookup_is_an_error_only_without_earlier_addresses() {
         error.to_string(),
         "the lookup of the name 'a' has failed: unknown"
     );
+    // `explain` doesn't repeat a cause that the message already has.
     assert_eq!(resolver.explain("a", error.to_string()), error.to_string());
 
     respond(&responses, &[1]);
     assert_eq!(resolver.resolve("a", 7, Tls).await, Ok(vec![address(1, 7)]));
 
+    // All further lookups fail. Repeat the call until a failure has been recorded: it must return
+    // the earlier address every time.
     drop(responses);
     while resolver.error_of("a").is_none() {
         assert_eq!(resolver.resolve("a", 7, Tls).await, Ok(vec![address(1, 7)]));
@@ -159,11 +169,16 @@ fn with_tls_a_missing_address_family_stays_the_last_choice() {
 async fn a_prefetch_starts_all_lookups_and_needs_only_one_address() {
     let (lookup, _responses) = scripted_lookup();
     let resolver = Resolver::new(lookup);
+
+    // The IP address needs no lookup, so the prefetch returns at once. It still starts the lookup
+    // of "a".
     assert!(resolver.prefetch(&["[::1]", "a"]).now_or_never().is_some());
     assert_eq!(
         resolver.error_of("a"),
         Some(LookupError::Unfinished("a".to_owned()))
     );
+
+    // Without a known address, the prefetch waits.
     assert!(resolver.prefetch(&["a"]).now_or_never().is_none());
 }
 
@@ -174,6 +189,7 @@ async fn the_number_of_names_and_threads_is_bounded() {
     respond(&responses, &[1]);
     resolver.resolve("idle", 7, Tls).await.expect("an address");
 
+    // Fill the table with lookups that never finish. The last one evicts the name "idle".
     for number in 0..NAMES_MAX {
         assert!(
             resolver
@@ -182,6 +198,8 @@ async fn the_number_of_names_and_threads_is_bounded() {
                 .is_none()
         );
     }
+
+    // A name whose lookup is running can't be evicted, so "idle" can't return to the table.
     let error = resolver
         .resolve("idle", 7, Tls)
         .await
@@ -211,6 +229,8 @@ async fn a_host_that_moves_is_found_during_an_attempt_at_its_former_address() {
     let (port, _silent) = silent_port().await;
     let _moved = TcpListener::bind(address(2, port)).await.expect("a port");
 
+    // The first lookup returns the former address, at which the connection attempt hangs. The
+    // second lookup fails, which must not end the search. The third returns the new address.
     let (lookup, responses) = scripted_lookup();
     respond(&responses, &[1]);
     responses
