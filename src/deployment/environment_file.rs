@@ -17,8 +17,17 @@ pub const SERVER_CERTIFICATES: &str = "servers.crt";
 /// Start of the line that lists the servers for `kes`.
 const SERVER_LINE: &str = "export KES_SERVER=";
 
+/// End of the first line in an application's environment file. That line describes the file.
+const PURPOSE_LINE_END: &str = "Load them with: . ./env";
+
 /// Variable with the key that MinIO uses unless a bucket names another one.
 pub const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
+
+/// Commands that set `kes_directory` to the directory that contains the running script. bash names
+/// the script in `BASH_SOURCE`, and zsh in `$0`. In another shell, `kes_directory` stays empty.
+const FIND_OWN_DIRECTORY: &str = r#"kes_directory=${BASH_SOURCE:-${ZSH_VERSION:+$0}}
+[ -f "$kes_directory" ] || kes_directory=
+kes_directory=${kes_directory:+$(dirname "$(realpath -- "$kes_directory")")}"#;
 
 /// Last of the generated commands. It is followed by the line for MinIO's default key, if any, and
 /// by the lines that the user appends.
@@ -170,43 +179,48 @@ impl<'a> EnvironmentFile<'a> {
             .collect::<Vec<_>>()
             .join(" ");
 
-        let variables = self.variables();
-        let mut exports = String::new();
-        let mut default_key = String::new();
-        for (index, (name, value)) in variables.iter().enumerate() {
-            let same_value = variables[..index].iter().find(|(_, other)| other == value);
-            let word = match (value, same_value) {
-                (Value::Unset, _) => {
-                    exports += &format!("unset {name}\n");
-                    continue;
-                }
-                // This line follows the generated commands, because users may edit it.
-                (Value::DefaultKey(key), _) => {
-                    default_key = format!("export {name}=\"${{{name}:-{key}}}\"\n");
-                    continue;
-                }
-                // Refer to an earlier variable that has the same value.
-                (_, Some((source, _))) => format!("\"${source}\""),
-                (Value::Text(text), None) => shell_word(text),
-                (Value::File(file), None) => format!("\"$kes_directory/{file}\""),
-                (Value::ApiKey, None) => format!("\"$(cat \"$kes_directory/{api_key_file}\")\""),
-            };
-            exports += &format!("export {name}={word}\n");
-        }
+        let exports = self.export_lines();
+        // This line follows the generated commands, because users may edit it.
+        let default_key = match self.default_key {
+            Some(key) => format!("export {DEFAULT_KEY}=\"${{{DEFAULT_KEY}:-{key}}}\"\n"),
+            None => String::new(),
+        };
 
-        // The script first sets `kes_directory` to the directory that contains the script. bash
-        // names the script in `BASH_SOURCE`, and zsh in `$0`. In another shell, or if the API key
-        // file is not beside the script, it falls back to the original path of the directory.
+        // If the API key file is not in the directory that was found, the script falls back to the
+        // original path of the directory.
         format!(
             r#": "{purpose}"
-kes_directory=${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}
-[ -f "$kes_directory" ] || kes_directory=
-kes_directory=${{kes_directory:+$(dirname "$(realpath -- "$kes_directory")")}}
+{FIND_OWN_DIRECTORY}
 [ -f "$kes_directory/{api_key_file}" ] || kes_directory={directory}
 unset {conflicts}
 {exports}{LAST_GENERATED_LINE}
 {default_key}"#
         )
+    }
+
+    /// Returns a line of shell commands for each variable except MinIO's default key.
+    fn export_lines(&self) -> String {
+        let api_key_file = self.api_key_file;
+        let variables = self.variables();
+
+        let mut lines = String::new();
+        for (index, (name, value)) in variables.iter().enumerate() {
+            // A value is written only once. Later variables refer to the first one that has it.
+            let earlier_variable = variables[..index].iter().find(|(_, other)| other == value);
+            let export = |word: String| format!("export {name}={word}\n");
+            let line = match (value, earlier_variable) {
+                (Value::DefaultKey(_), _) => continue,
+                (Value::Unset, _) => format!("unset {name}\n"),
+                (_, Some((earlier_name, _))) => export(format!("\"${earlier_name}\"")),
+                (Value::Text(text), None) => export(shell_word(text)),
+                (Value::File(file), None) => export(format!("\"$kes_directory/{file}\"")),
+                (Value::ApiKey, None) => {
+                    export(format!("\"$(cat \"$kes_directory/{api_key_file}\")\""))
+                }
+            };
+            lines.push_str(&line);
+        }
+        lines
     }
 
     /// Returns the commands that set the variables in PowerShell. They are printed, because Windows
@@ -245,8 +259,7 @@ unset {conflicts}
         let is_generated_variable =
             |name: &str| variables.contains(&name) || conflicts.contains(&name);
 
-        // The second text is part of the first line, which states the file's purpose.
-        if line.contains("kes_directory") || line.contains("Load them with: . ./env") {
+        if line.contains("kes_directory") || line.contains(PURPOSE_LINE_END) {
             return true;
         }
         if let Some(assignment) = Assignment::parse(line) {
@@ -282,9 +295,9 @@ pub fn with_optional_key(text: &str, key_file: &str) -> String {
     )
 }
 
-/// Returns the environment file `text` with or without `url` among its servers, or `None` if the
-/// file has no plain list of servers.
-pub(crate) fn with_server(text: &str, url: &str, is_listed: bool) -> Option<String> {
+/// Returns the environment file `text` with `url` added to its servers if `should_be_listed`, and
+/// otherwise with `url` removed. Returns `None` if the file has no plain list of servers.
+pub(crate) fn with_server(text: &str, url: &str, should_be_listed: bool) -> Option<String> {
     let line = text.lines().rfind(|line| line.starts_with(SERVER_LINE))?;
     let servers = line[SERVER_LINE.len()..]
         .trim_end()
@@ -297,11 +310,11 @@ pub(crate) fn with_server(text: &str, url: &str, is_listed: bool) -> Option<Stri
         .split(',')
         .filter(|server| !server.is_empty())
         .collect::<Vec<_>>();
-    if list.contains(&url) == is_listed {
+    if list.contains(&url) == should_be_listed {
         return Some(text.to_owned());
     }
 
-    if is_listed {
+    if should_be_listed {
         list.push(url);
     } else {
         list.retain(|server| *server != url);
@@ -335,20 +348,15 @@ mod tests {
 
     #[test]
     fn a_server_is_added_once() {
-        let added = with_server(
-            "# a\nexport KES_SERVER=https://a:1\nb\n",
-            "https://[::1]:2",
-            true,
-        )
-        .expect("a list");
+        let add = |text: &str, url: &str| with_server(text, url, /* should_be_listed */ true);
+
+        let added =
+            add("# a\nexport KES_SERVER=https://a:1\nb\n", "https://[::1]:2").expect("a list");
         assert_eq!(
             added,
             "# a\nexport KES_SERVER='https://a:1,https://[::1]:2'\nb\n"
         );
-        assert_eq!(with_server(&added, "https://[::1]:2", true), Some(added));
-        assert_eq!(
-            with_server("export KES_SERVER=$OTHER\n", "https://a:1", true),
-            None
-        );
+        assert_eq!(add(&added, "https://[::1]:2"), Some(added));
+        assert_eq!(add("export KES_SERVER=$OTHER\n", "https://a:1"), None);
     }
 }

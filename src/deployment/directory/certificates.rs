@@ -113,9 +113,11 @@ pub fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), De
     Ok(())
 }
 
-/// Returns whether a client with the `trusted` certificates accepts `chain` for `host`, or for any
-/// of its names without a `host`. Ignores the dates, because an expired certificate can be
-/// renewed, and the local clock may be wrong.
+/// Returns whether a client with the `trusted` certificates accepts `chain` for `host`. If `host`
+/// is `None`, one of the names in the server's certificate is used.
+///
+/// Ignores the dates, because an expired certificate can be renewed, and the local clock may be
+/// wrong.
 pub fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
     try_verify(trusted, chain, host).is_some()
 }
@@ -203,19 +205,26 @@ pub fn is_superseded(
         && (uses_operators_ca || is_older(authority, current_issuer, trusted))
 }
 
-/// Returns whether `authority` was created before `other`, judged by their start dates and by their
-/// order in the file of `trusted` certificates, to which a new authority is appended. Both must
-/// agree, because a wrong clock may have set a date.
+/// Returns whether `authority` was created before `other`. A new authority is appended to the file
+/// of `trusted` certificates, so `authority` must come first there. Its start date must also not be
+/// later. Both are checked, because a wrong clock may have set a date.
 fn is_older(authority: &Certificate, other: &Certificate, trusted: &[Certificate]) -> bool {
-    // A start date in the future counts as unknown.
-    let start = |der: &Certificate| {
+    // Returns `None` for an unreadable date, and for one in the future, which can't be right.
+    let plausible_start = |der: &Certificate| {
         let start = *certificate::validity(der).ok()?.start();
         (start <= Timestamp::now().seconds).then_some(start)
     };
-    let position = |der: &Certificate| trusted.iter().position(|listed| listed == der);
+    let do_dates_agree = match (plausible_start(authority), plausible_start(other)) {
+        // The dates are equal if both authorities were created within one second.
+        (Some(start), Some(other_start)) => start <= other_start,
+        // Without a date of `authority`, the order in the file decides.
+        (None, _) => true,
+        (Some(_), None) => false,
+    };
 
-    // `None` is less than any `Some`, so an unknown date or position counts as the earliest.
-    start(authority) <= start(other) && position(authority) < position(other)
+    // An authority that is not in the file has the position `None`, which sorts first.
+    let position = |der: &Certificate| trusted.iter().position(|listed| listed == der);
+    do_dates_agree && position(authority) < position(other)
 }
 
 /// Returns whether `authority` has signed `certificate`.

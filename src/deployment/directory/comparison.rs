@@ -6,6 +6,11 @@
 //!
 //! `kes init` writes one folder of files for each node. An operator may have several copies of that
 //! directory, and a change in one copy leaves the others outdated.
+//!
+//! An *authority* is a CA that signs the nodes' certificates. The directory has the key of one
+//! authority, with which it signs, and lists the authorities that clients trust in `servers.crt`.
+//! An authority is *superseded* for a node whose certificate comes from a later authority, or from
+//! the operator's own CA. A *chain* is a node's certificate, followed by those of its issuers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -46,8 +51,8 @@ pub enum DifferenceKind {
     Secret,
     /// A node presents a name that its certificate in the directory lacks.
     ServedName,
-    /// A node presents a certificate of an authority that the directory doesn't trust, or that is
-    /// newer than the one with which the directory signs.
+    /// The issuer of a node's certificate is not trusted by the directory, or has superseded the
+    /// authority with which the directory signs.
     Authority,
     /// A node presents a certificate of an authority that clients no longer trust.
     DroppedAuthority,
@@ -135,7 +140,7 @@ impl Comparison {
             let file_differences = match &cluster {
                 Ok(cluster) => compare_files(node, cluster),
                 Err(UnknownCluster::Denied(_)) => {
-                    check_rejected_admin(directory, node).into_iter().collect()
+                    find_other_admin(directory, node).into_iter().collect()
                 }
                 Err(_) => Vec::new(),
             };
@@ -148,48 +153,15 @@ impl Comparison {
             }
         }
 
-        // Find the members that the directory lacks.
         if let Ok(cluster) = &cluster {
-            let removed = NodeConfig::read_removed(directory);
-            for member in &cluster.status.members {
-                let is_member =
-                    |node: &NodeConfig| node.name() == member.name && cluster.has_member(node);
-                if nodes.iter().any(is_member) {
-                    continue;
-                }
-
-                let difference = if removed.iter().any(is_member) {
-                    (
-                        DifferenceKind::MarkedMember,
-                        "marks this member as removed".to_owned(),
-                    )
-                } else {
-                    (
-                        DifferenceKind::MissingMember,
-                        format!("lacks the member at {}", member.address),
-                    )
-                };
-                add(&member.name, difference);
+            for (name, difference) in find_missing_members(directory, nodes, cluster) {
+                add(&name, difference);
             }
         }
 
-        // Find the authorities that are still trusted, but that no node uses.
-        let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
-        for authority in &trusted {
-            // A node whose chain is unknown may still use the authority.
-            let is_unused = presented.values().all(|chain| {
-                chain
-                    .as_ref()
-                    .is_ok_and(|chain| is_superseded(authority, chain, &trusted))
-            });
-            if is_unused {
-                let text = format!(
-                    "still trusts {}, which no node uses",
-                    certificate_subject(authority)
-                );
-                // This difference affects no particular node, so only `findings` reports it.
-                differences.insert((DifferenceKind::UnusedAuthority, text), BTreeSet::new());
-            }
+        // These differences affect no particular node, so only `findings` reports them.
+        for difference in find_unused_authorities(directory, &presented) {
+            differences.insert(difference, BTreeSet::new());
         }
 
         Self {
@@ -308,10 +280,61 @@ fn fetch_chains(
     results
 }
 
-/// Looks for the reason why the cluster has rejected the credentials. Returns a difference if the
-/// admin key in `directory` belongs to the `admin.identity` of `node`, because the cluster must
-/// then have another admin.
-fn check_rejected_admin(directory: &Path, node: &NodeConfig) -> Option<Difference> {
+/// Returns the name and a difference for each member of `cluster` that is not among the `nodes` of
+/// `directory`.
+fn find_missing_members(
+    directory: &Path,
+    nodes: &[NodeConfig],
+    cluster: &RunningCluster,
+) -> Vec<(String, Difference)> {
+    let removed = NodeConfig::read_removed(directory);
+    let mut missing = Vec::new();
+    for member in &cluster.status.members {
+        let is_member = |node: &NodeConfig| node.name() == member.name && cluster.has_member(node);
+        if nodes.iter().any(is_member) {
+            continue;
+        }
+
+        let difference = if removed.iter().any(is_member) {
+            let text = "marks this member as removed".to_owned();
+            (DifferenceKind::MarkedMember, text)
+        } else {
+            let text = format!("lacks the member at {}", member.address);
+            (DifferenceKind::MissingMember, text)
+        };
+        missing.push((member.name.clone(), difference));
+    }
+    missing
+}
+
+/// Returns a difference for each authority that `directory` still trusts, although it is superseded
+/// for every node.
+fn find_unused_authorities(
+    directory: &Path,
+    presented: &BTreeMap<String, Result<Vec<Certificate>, String>>,
+) -> Vec<Difference> {
+    let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
+    let mut unused = Vec::new();
+    for authority in &trusted {
+        // A node whose chain is unknown may still use the authority.
+        let is_unused = presented.values().all(|chain| {
+            chain
+                .as_ref()
+                .is_ok_and(|chain| is_superseded(authority, chain, &trusted))
+        });
+        if is_unused {
+            let subject = certificate_subject(authority);
+            let text = format!("still trusts {subject}, which no node uses");
+            unused.push((DifferenceKind::UnusedAuthority, text));
+        }
+    }
+    unused
+}
+
+/// Looks for the reason why the cluster has rejected the credentials. If the admin key in
+/// `directory` matches the `admin.identity` of `node` and was still rejected, the cluster has
+/// another admin. Returns that difference.
+fn find_other_admin(directory: &Path, node: &NodeConfig) -> Option<Difference> {
     let key = read_api_key(&directory.join(ADMIN_KEY_FILE)).ok()?;
     // A local node runs from the files in this directory, so they can't be outdated.
     if node.runs_from_this_directory() || key.identity().as_str() != node.get("admin.identity")? {
@@ -380,8 +403,8 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     let is_member = status.member(&name).is_some();
 
     let mut differences = Vec::new();
-    // In a takeover, a second site has continued the cluster without some members. Don't report
-    // those until the operator has ended the takeover.
+    // In a takeover, the nodes at one location continue the cluster, and exclude the members at a
+    // failed location. Don't report those members until the operator has ended the takeover.
     if !is_member && !status.takeover_excluded.contains(&name) {
         differences.push((
             DifferenceKind::NotMember,
@@ -390,7 +413,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     }
 
     if is_member {
-        differences.extend(check_id_is_saved(node, own_report));
+        differences.extend(find_missing_id(node, own_report));
         // A local member runs from these very files, so its settings need no comparison.
         if node.runs_from_this_directory() {
             return differences;
@@ -401,7 +424,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     differences.extend(compare_key_location(node, status));
 
     let config = evaluate_config(node);
-    let missing_root_key = check_has_active_root_key(&config, status);
+    let missing_root_key = find_missing_root_key(&config, status);
     let has_root_key = missing_root_key.is_none();
     differences.extend(missing_root_key);
 
@@ -417,7 +440,7 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
 
 /// Returns a difference if `cluster.id` is missing from the configuration of `node`: in the
 /// directory, or according to the node's `report`, on its host.
-fn check_id_is_saved(node: &NodeConfig, report: Option<&NodeReport>) -> Option<Difference> {
+fn find_missing_id(node: &NodeConfig, report: Option<&NodeReport>) -> Option<Difference> {
     let reports_no_id = report.is_some_and(|report| {
         let has_read_its_files = report.config.secrets.is_some();
         has_read_its_files && report.config.cluster_id.is_none()
@@ -469,7 +492,7 @@ fn evaluate_config(node: &NodeConfig) -> KeptConfig {
 }
 
 /// Returns a difference if `config` is known to lack the cluster's active root key.
-fn check_has_active_root_key(config: &KeptConfig, status: &ClusterStatus) -> Option<Difference> {
+fn find_missing_root_key(config: &KeptConfig, status: &ClusterStatus) -> Option<Difference> {
     let active_key_id = &status.root_key.key_id;
     let keys = config.root_keys.as_ref()?;
     if keys

@@ -37,12 +37,14 @@ enum MemberChange<'a> {
     Removed(&'a str),
 }
 
-/// Returns the command that deploys `directory`, which is quoted for a shell.
+/// Returns the command that deploys `directory`. The caller must already have shell-quoted
+/// `directory`.
 pub fn deploy_command(directory: &str) -> String {
     playbook_command(directory, "deploy")
 }
 
-/// Returns the command that runs the playbook `name` for `directory`, which is quoted for a shell.
+/// Returns the command that runs the playbook `name`. The caller must already have shell-quoted
+/// `directory`.
 pub fn playbook_command(directory: &str, name: &str) -> String {
     format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/{name}.yml")
 }
@@ -142,7 +144,8 @@ fn restore_former_entry(text: &SecretString, name: &str, host: &str) -> Option<S
     let restored = SecretString::new(text.expose().replace(&removal_marker(name), ""));
     let variables = edit::settings(restored.expose(), &[HOSTS[0], HOSTS[1], name]).ok()?;
 
-    // `host` is written as `ansible_host`, but it counts as the value of any variable.
+    // The operator may have moved the host name from `ansible_host` to another variable, so accept
+    // it in any variable.
     let is_for_host = variables.iter().any(|(_, value)| value == host);
     is_for_host.then_some(restored)
 }

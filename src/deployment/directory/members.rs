@@ -31,8 +31,8 @@ pub fn add_to_lists(
     Ok(())
 }
 
-/// Works like [`add_to_lists`], but leaves the Ansible inventory unchanged, so that the playbooks don't
-/// start to deploy to the node's host.
+/// Works like [`add_to_lists`], but leaves the Ansible inventory unchanged, so that the playbooks
+/// don't start to deploy to the node's host.
 pub fn add_to_lists_except_inventory(
     directory: &Path,
     node: &NodeConfig,
@@ -43,7 +43,7 @@ pub fn add_to_lists_except_inventory(
     edit_others(directory, node, |other| other.set(&setting, &address))?;
 
     files::remove(&node.directory.join(REMOVED_MARKER))?;
-    edit_servers(directory, node, /* is_listed */ true, warnings)?;
+    edit_servers(directory, node, /* should_be_listed */ true, warnings)?;
 
     let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
     if chain.is_ok_and(|chain| is_from_dropped_authority(directory, node, &chain)) {
@@ -111,7 +111,7 @@ pub fn remove_from_lists(
         other.retain_members(|member| member != name)
     })?;
 
-    edit_servers(directory, node, /* is_listed */ false, warnings)?;
+    edit_servers(directory, node, /* should_be_listed */ false, warnings)?;
     warnings.extend(inventory::update(directory, /* removed */ Some(&name)));
     Deployed::edit(directory, |deployed| deployed.record_removal(&name))?;
 
@@ -134,23 +134,23 @@ fn edit_others(
     others.iter().try_for_each(NodeConfig::save)
 }
 
-/// Adds the URL of `node` to `KES_SERVER` in `admin.env` if `is_listed`, and otherwise removes it.
-/// If the user has edited that line beyond a plain list, only adds a warning.
+/// Adds the URL of `node` to `KES_SERVER` in `admin.env` if `should_be_listed`, and otherwise
+/// removes it. If the user has edited that line beyond a plain list, only adds a warning.
 fn edit_servers(
     directory: &Path,
     node: &NodeConfig,
-    is_listed: bool,
+    should_be_listed: bool,
     warnings: &mut Vec<String>,
 ) -> Result<(), DeploymentError> {
     let url = node.node()?.url();
     let path = directory.join(ADMIN_ENVIRONMENT);
     let old = files::read_text(&path)?;
 
-    match with_server(old.expose(), &url, is_listed).map(SecretString::new) {
+    match with_server(old.expose(), &url, should_be_listed).map(SecretString::new) {
         Some(new) if new.expose() == old.expose() => {}
         Some(new) => files::rewrite(&path, new.expose())?,
         None => {
-            let step = if is_listed {
+            let step = if should_be_listed {
                 format!("add {url} to")
             } else {
                 format!("remove {url} from")

@@ -1,9 +1,13 @@
 //! Compares the files on one host with those of its node in the directory. Also parses the output
 //! of the Ansible role's script `inspect.sh`, and encodes the input of its script `write.sh`.
 //!
+//! The *directory* is the operator's deployment directory, with a folder of files for each node.
 //! Three states of each file are compared: *installed* on the host, *wanted* by the directory, and
-//! *recorded* as a digest when this directory last deployed it. A file that is installed but not
-//! as recorded was changed by hand or from another copy of the directory.
+//! *recorded* when this directory last deployed it.
+//!
+//! The record has a set of acceptable digests for each file, in which `None` means that the file is
+//! absent. During a deployment, the set has the old and the new digest. An installed file that
+//! matches none was changed by hand or from another copy of the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -146,13 +150,13 @@ impl<'a> Host<'a> {
             return Vec::new();
         }
 
-        let is_known = |file: &str| match self.record.files.get(file) {
+        let is_as_recorded = |file: &str| match self.record.files.get(file) {
             Some(digests) => digests.contains(&digest(&self.installed, file)),
             None => !self.installed.contains_key(file),
         };
 
         let mut files = self.changes();
-        files.retain(|file| !is_known(file));
+        files.retain(|file| !is_as_recorded(file));
         files
     }
 
@@ -202,16 +206,18 @@ impl<'a> Host<'a> {
             }
 
             let is_installed = self.installed.contains_key(&file);
-            let step = if is_installed && self.record.files.contains_key(&file) {
+            let host_has_deployed_copy = is_installed && self.record.files.contains_key(&file);
+            let host_lacks_root_key_too = !is_installed && root_key.as_ref() == Some(&file);
+            let remedy = if host_has_deployed_copy {
                 "add '-e kes_keep=hosts' to take the files from the hosts"
-            } else if !is_installed && root_key.as_ref() == Some(&file) {
+            } else if host_lacks_root_key_too {
                 "copy it from another node"
             } else {
                 // The operator may provide any other file on the host.
                 continue;
             };
             return Err(refused(&format!(
-                "the directory has lost {}/{file}; {step}",
+                "the directory has lost {}/{file}; {remedy}",
                 self.name
             )));
         }

@@ -1,5 +1,9 @@
-//! Queries the nodes of a directory for a playbook, and records the results in the directory: which
-//! files a node uses, and the ID of the cluster.
+//! Queries the nodes on behalf of an Ansible playbook, and records the results: which files a node
+//! uses, and the ID of the cluster.
+//!
+//! The *directory* is the operator's deployment directory from `kes init --hosts`. It has a folder
+//! with the configuration of each node, which the playbooks copy to the node's host. A *dead* host
+//! is one that the operator has told the playbook to leave out.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +26,7 @@ use crate::directory::running_cluster::{
 /// Timeout for the report of a node, which also waits for the other members.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The nodes of a directory.
+/// The nodes that are configured in a deployment directory.
 pub struct Nodes<'a> {
     /// Path of the directory.
     pub directory: &'a Path,
@@ -77,8 +81,10 @@ impl Nodes<'_> {
         false
     }
 
-    /// Records that `node` uses its new files. During a change, the record allows the old and the
-    /// new digest of each file. This keeps only the new one.
+    /// Records that `node` uses its new files.
+    ///
+    /// [`Deployed`] lists for each file the digests that it may have on the host: during a
+    /// deployment, the old and the new one. This function drops the old digest.
     pub fn confirm(&self, node: &NodeConfig) -> Result<(), DeploymentError> {
         let files = read_folder(node)?;
         Deployed::edit(self.directory, |deployed| {

@@ -5,7 +5,8 @@
 //! [`decide`] runs the checks and builds the [`Plan`].
 //!
 //! The *directory* is the operator's deployment directory from `kes init --hosts`. It has the files
-//! for each host, and records which of them it has deployed.
+//! for each host, and records which of them it has deployed. A host's `wanted` files are those
+//! that it will have after the plan has been carried out.
 //!
 //! A *conflict* is a file on a host that would be overwritten, although the directory has not
 //! deployed it. The operator resolves conflicts with the Ansible variable `kes_keep`: `hosts`
@@ -136,10 +137,11 @@ fn decide(
     check_package(&hosts, request)?;
     if let Job::Rotation(stage) = request.job {
         let status = check_all_healthy(&hosts, &status_or_reason)?;
+        let has_new_key = !request.new_root_key.as_os_str().is_empty();
         root_keys::advance(
             &mut hosts,
             stage,
-            &request.new_root_key,
+            has_new_key.then_some(request.new_root_key.as_path()),
             status,
             &former_keys,
         )?;
@@ -227,7 +229,8 @@ fn sort_in_order_of_change(hosts: &mut [Host<'_>], status: Option<&ClusterStatus
     });
 }
 
-/// Returns the hosts that are not dead. Fails if the inventory and the directory have other nodes.
+/// Returns the hosts that are not dead. Fails if the inventory and the directory list different
+/// nodes.
 fn read_hosts<'a>(
     nodes: &'a Nodes<'_>,
     request: &Request,
@@ -289,6 +292,7 @@ fn check_dead_hosts(
 /// to do.
 fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), DeploymentError> {
     let has_host_without_files = hosts.iter().any(Host::is_blank);
+    // `kes_keep` has no effect if there is no host to apply it to.
     let resolves_conflicts = !hosts.is_empty() && !request.keep.is_empty();
     if request.job == Job::Upgrade && (has_host_without_files || resolves_conflicts) {
         return Err(refused(
@@ -342,17 +346,20 @@ fn check_all_healthy<'a>(
     Ok(status)
 }
 
-/// Stores in `directory` every file that a host is about to get or lose, and records the changes.
+/// Updates `directory` before any host is changed, so that it has a copy of every file that a host
+/// is about to get or lose.
 fn write_directory(
     directory: &Path,
     hosts: &mut [Host<'_>],
     replaced: &BTreeMap<String, SecretBytes>,
 ) -> Result<(), DeploymentError> {
+    // Archive the root keys, and the files that have lost a conflict.
     root_keys::archive(directory, hosts)?;
     for (file, content) in replaced {
         files::archive(&directory.join(REPLACED_FOLDER), file, content.expose())?;
     }
 
+    // Record that each file on a host may from now on have its old or its new content.
     Deployed::edit(directory, |deployed| {
         for host in &mut *hosts {
             host.begin_changes();
@@ -360,8 +367,9 @@ fn write_directory(
         }
     })?;
 
+    // Write the files that each host will have into its node's folder. The folder has them already,
+    // unless `kes_keep=hosts` or a root key rotation has replaced them.
     for host in hosts {
-        // `wanted` differs from the node's folder after `kes_keep=hosts`, and in a rotation.
         for (file, content) in &host.wanted {
             let path = host.config.directory.join(file);
             if !files::read(&path).is_ok_and(|old| old.expose() == content.expose()) {

@@ -2,7 +2,8 @@
 //!
 //! A root key file has one key per line, either plain or *protected* by an unseal service or by key
 //! shares. The *active* key is the one that encrypts the cluster's data. A rotation adds the new
-//! key, moves it to the first line, and then drops the former key: see [`RotationStage`].
+//! key, moves it to the first line, and then drops the former key: see [`RotationStage`]. The
+//! Ansible *playbook* `rotate-root-key.yml` takes all hosts through these stages.
 //!
 //! The *directory* is the operator's copy of the hosts' files. A [`Host`] has three sets of files:
 //! `installed` are on the host now, `wanted` are those that it should get, and `record` lists those
@@ -196,51 +197,57 @@ pub(super) fn shares_note(hosts: &[Host<'_>]) -> Option<String> {
     })
 }
 
-/// Returns a note if the new files leave a rotation unfinished, or if they drop the hosts' first
-/// root key while no cluster responds. The latter may undo a rotation, and can't be checked against
-/// the active key.
+/// Returns a note if the new files may undo a rotation, or leave one unfinished. `has_cluster` is
+/// whether a cluster responds.
 pub(super) fn rotation_note(hosts: &[Host<'_>], has_cluster: bool) -> Option<String> {
     hosts.iter().find_map(|host| {
         let wanted = parse(host, &host.wanted).ok()??.protections();
         let current_id = installed_keys(host).first()?.id();
 
+        // With a running cluster, `check_changes` has verified that the active key stays.
         if !has_cluster && !has_key(&wanted, current_id) {
-            return Some(format!(
-                "the hosts change from root key {current_id} to {}. If that is a former key, \
-                 rotate again after the restore. Newer snapshots need {current_id}, which is kept \
-                 in 'root-keys'",
-                wanted[0].id()
-            ));
+            return Some(dropped_key_note(current_id, wanted[0].id()));
         }
-        wanted
-            .iter()
-            .any(|key| key.id() != wanted[0].id())
-            .then(|| {
-                "the nodes have several root keys; if rotate-root-key.yml was interrupted, repeat \
-                 it"
-                .to_owned()
-            })
+        several_keys_note(&wanted)
+    })
+}
+
+/// Describes a change of the hosts' first root key while no cluster responds. An operator does that
+/// to restore an old snapshot, which needs a former key.
+fn dropped_key_note(current_id: RootKeyId, next_id: RootKeyId) -> String {
+    format!(
+        "the hosts change from root key {current_id} to {next_id}. If that is a former key, rotate \
+         again after the restore. Newer snapshots need {current_id}, which is kept in 'root-keys'"
+    )
+}
+
+/// Returns a note if a file has different `keys`, as it does in the middle of a rotation.
+fn several_keys_note(keys: &[KeyProtection]) -> Option<String> {
+    let has_several = keys.iter().any(|key| key.id() != keys[0].id());
+    has_several.then(|| {
+        "the nodes have several root keys; if rotate-root-key.yml was interrupted, repeat it"
+            .to_owned()
     })
 }
 
 /// Sets each host's wanted root key file to its content at `stage`. Skips a host that an
 /// interrupted run has already taken to a later stage.
 ///
-/// `new_file` has the new key, and is an empty path if the operator has named none.
+/// `new_file` has the new key, and is `None` if the operator has named none.
 /// `former` has the IDs of the root keys that earlier rotations have replaced.
 pub(super) fn advance(
     hosts: &mut [Host<'_>],
     stage: RotationStage,
-    new_file: &Path,
+    new_file: Option<&Path>,
     status: &ClusterStatus,
     former: &[String],
 ) -> Result<(), DeploymentError> {
-    if new_file.as_os_str().is_empty() {
+    let Some(new_file) = new_file else {
         return Err(refused(
             "create a key with 'kes cluster root-key new --out new.key', and add '-e \
              kes_new_root_key=new.key'",
         ));
-    }
+    };
 
     let new_file = RootKeyFile::read("kes_new_root_key", new_file)
         .map_err(|error| refused(&error.to_string()))?;
@@ -267,38 +274,48 @@ pub(super) fn advance(
 
         let keys = file.protections();
         check_rotation(&keys, new, status)?;
-        let is_further = stage_of(&keys, new.id()).is_some_and(|reached| reached > stage);
-        if is_further {
+        let is_past_stage = stage_of(&keys, new.id()).is_some_and(|reached| reached > stage);
+        if is_past_stage {
             continue;
         }
 
-        // Start with the lines of all keys except the new one.
-        let mut lines = file
+        let other_lines = file
             .keys()
             .filter(|(key, _)| key.id() != new.id())
             .map(|(_, line)| line)
             .collect::<Vec<_>>();
-        match stage {
-            // Keep only the first of them. Any other is the key of an earlier attempt, which a node
-            // may have rejected.
-            RotationStage::AddKey => lines = vec![lines[0], new_line],
-            RotationStage::PreferKey => lines.insert(0, new_line),
+        if stage == RotationStage::DropFormer {
             // The file already has only the new key.
-            RotationStage::DropFormer if lines.is_empty() => continue,
-            RotationStage::DropFormer if needs_former_key(status) => {
+            if other_lines.is_empty() {
+                continue;
+            }
+            if needs_former_key(status) {
                 return Err(refused(
                     "the cluster still needs the former root key; repeat the playbook",
                 ));
             }
-            RotationStage::DropFormer => lines = vec![new_line],
         }
 
-        // End the file with a line break.
-        lines.push("");
         host.wanted
-            .insert(name, SecretBytes::new(lines.join("\n").into_bytes()));
+            .insert(name, content_at(stage, new_line, &other_lines));
     }
     Ok(())
+}
+
+/// Returns the content of a root key file at `stage`. `new_line` has the new key, and `other_lines`
+/// are the file's current lines with other keys.
+fn content_at(stage: RotationStage, new_line: &str, other_lines: &[&str]) -> SecretBytes {
+    let mut lines = match stage {
+        // The first line has the active key. Any further key is left from an earlier attempt, and a
+        // node may have rejected it, so drop it.
+        RotationStage::AddKey => vec![other_lines[0], new_line],
+        RotationStage::PreferKey => [&[new_line][..], other_lines].concat(),
+        RotationStage::DropFormer => vec![new_line],
+    };
+
+    // End the file with a line break.
+    lines.push("");
+    SecretBytes::new(lines.join("\n").into_bytes())
 }
 
 /// Returns whether a member may have records that only the former root key opens.
@@ -328,15 +345,16 @@ fn check_rotation(
         ));
     }
 
-    // A rotation to another key must be finished before this one begins. It is finished if the
-    // first key is the active one, and no member has records that need another key of the file.
-    // If `new` is the first key, the playbook continues its own rotation.
     let first = keys[0].id();
     let root = &status.root_key;
-    let is_settled = first.to_string() == root.key_id
-        && !root.rotating
-        && (keys.len() == 1 || root.old_records.is_empty());
-    if first != new.id() && !is_settled {
+    let is_first_key_active = first.to_string() == root.key_id && !root.rotating;
+    // `old_records` names the members that still have records of a former key.
+    let is_other_key_needed = keys.len() > 1 && !root.old_records.is_empty();
+    let is_last_rotation_finished = is_first_key_active && !is_other_key_needed;
+
+    // The playbook may continue its own rotation, but must not begin one during another.
+    let continues_own_rotation = first == new.id();
+    if !continues_own_rotation && !is_last_rotation_finished {
         return Err(refused(&format!(
             "the rotation to root key {first} is unfinished; repeat it with that key, which is in \
              the folder 'root-keys'"
@@ -359,7 +377,7 @@ pub fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
         })
         .collect::<Vec<_>>();
 
-    let step = if copies.is_empty() {
+    let remedy = if copies.is_empty() {
         "repeat the playbook later".to_owned()
     } else {
         format!(
@@ -368,5 +386,5 @@ pub fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
             copies.join(", ")
         )
     };
-    (!names.is_empty()).then(|| format!("{} still need the former key; {step}", names.join(", ")))
+    (!names.is_empty()).then(|| format!("{} still need the former key; {remedy}", names.join(", ")))
 }

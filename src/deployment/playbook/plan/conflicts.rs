@@ -1,5 +1,8 @@
 //! Reports or resolves the conflicts between the files on the hosts and those in the directory.
 //!
+//! The *directory* is the operator's deployment directory. Of a [`Host`], `installed` are the files
+//! that the host has now, and `wanted` are those that it should get from the directory.
+//!
 //! A *conflict* is a file on a host that would be overwritten, although this directory has not
 //! deployed it. The operator resolves conflicts with the Ansible variable `kes_keep`: `hosts`
 //! copies the hosts' files into the directory, and `directory` overwrites them.
@@ -13,8 +16,13 @@ use crate::directory::node_config::NodeConfig;
 use crate::directory::{CONFIG_FILE, refused};
 use crate::playbook::host::{Files, Host, named_files};
 
-/// Fails if a host has files that the directory doesn't know, unless `keep` chooses the side that
-/// wins. Returns the contents that lose and are replaced, by `NODE.FILE`.
+/// Value that the playbook sends if the operator has not set `kes_keep`.
+const KEEP_NOT_SET: &str = "";
+
+/// Resolves the conflicts according to `keep`, the value of `kes_keep`. If that variable is not
+/// set, `keep` is empty, and any conflict is an error.
+///
+/// Returns the contents of the files that are replaced, keyed by `NODE.FILE`.
 pub(super) fn resolve_conflicts(
     hosts: &mut [Host<'_>],
     keep: &str,
@@ -23,7 +31,7 @@ pub(super) fn resolve_conflicts(
     let mut conflicts = Vec::new();
     for host in hosts {
         match keep {
-            "" => {
+            KEEP_NOT_SET => {
                 let files = host.conflicts();
                 conflicts.extend(files.iter().map(|file| describe_conflict(host, file)));
             }
@@ -64,6 +72,7 @@ fn copy_files(node: &str, names: &[&str], contents: &Files) -> Files {
 fn describe_conflict(host: &Host<'_>, file: &str) -> String {
     let detail = match (host.installed.get(file), host.wanted.get(file)) {
         (None, _) => "is missing".to_owned(),
+        // The directory would remove the file, but it differs from the one that was deployed.
         (_, None) => "has changed".to_owned(),
         (Some(installed), Some(wanted)) => {
             let common_prefix = installed
@@ -80,7 +89,8 @@ fn describe_conflict(host: &Host<'_>, file: &str) -> String {
     format!("{}: {file} {detail}", host.name)
 }
 
-/// Makes the host's configuration, and the files that it names, the wanted ones.
+/// Replaces the `wanted` files of `host` with its installed configuration and the files that this
+/// configuration names.
 fn take_installed_files(host: &mut Host<'_>) -> Result<(), DeploymentError> {
     let text = String::from_utf8_lossy(host.installed[CONFIG_FILE].expose());
     let config = NodeConfig {

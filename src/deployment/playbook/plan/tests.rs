@@ -1,4 +1,5 @@
-//! Fixture for the tests of the plan: a directory with three simulated hosts.
+//! Fixture for the tests of the [`Plan`], which tells an Ansible playbook what to change on each
+//! host. It consists of an operator's deployment directory and three simulated hosts.
 //!
 //! The tests write a root key file as a word with one letter for each line. `a` is a plain key, `A`
 //! is the same key wrapped by an unseal service, and `S` is the key `s` with key shares. So
@@ -19,7 +20,7 @@ use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::key_share::split;
 use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
 use keswick_wire::cluster::MemberStatus;
-use keswick_wire::diagnosis::{NodeReport, SecretFacts};
+use keswick_wire::diagnosis::{NodeReport, ROOT_KEY_AS_JOIN_SECRET, SecretFacts};
 use tempfile::TempDir;
 
 use super::*;
@@ -84,14 +85,16 @@ impl InspectedHost {
         SecretText(lines.join("\n") + "\nend")
     }
 
-    /// Does what `write.sh` does with `input`.
+    /// Changes the files as the script `write.sh` does. Each line of `input` has the form
+    /// `OLD_DIGEST:NEW_DIGEST:BASE64_CONTENT:NAME`. An empty new digest removes the file.
     fn apply(&mut self, input: &SecretText) {
         for line in input.0.lines() {
-            let [_, digest, content, file] = line.split(':').collect::<Vec<_>>()[..] else {
+            let [_old_digest, new_digest, content, file] = line.split(':').collect::<Vec<_>>()[..]
+            else {
                 panic!("invalid line")
             };
             let content = String::from_utf8(STANDARD.decode(content).unwrap()).unwrap();
-            match digest {
+            match new_digest {
                 "" => self.files.remove(file),
                 _ => self.files.insert(file.to_owned(), content),
             };
@@ -103,11 +106,14 @@ impl InspectedHost {
 struct Deployment {
     directory: TempDir,
     hosts: [InspectedHost; 3],
+    /// What the playbook sends to the planner.
     request: Request,
     status: ClusterStatus,
+    /// The root keys and join secrets that each node reports.
     secrets: SecretFacts,
     /// Reason why the next plan gets no status.
     unknown: Option<UnknownCluster>,
+    /// Names of the hosts that the operator leaves out with `kes_dead_hosts`.
     dead: Vec<String>,
 }
 
@@ -132,6 +138,7 @@ impl Deployment {
             request: Request {
                 job: Job::Deploy,
                 is_check: false,
+                // `kes_keep` is not set, so a file that was changed on a host is an error.
                 keep: String::new(),
                 package: directory.path().join("kes.deb"),
                 new_root_key: directory.path().join("new.key"),
@@ -151,7 +158,7 @@ impl Deployment {
         };
 
         deployment.activate('a');
-        deployment.secrets.join_secrets.loaded = vec!["root-key".to_owned()];
+        deployment.secrets.join_secrets.loaded = vec![ROOT_KEY_AS_JOIN_SECRET.to_owned()];
         deployment.write("kes.deb", "");
         for (index, keys) in root_key_files.split(' ').enumerate() {
             deployment.hosts[index].state = "package running data";
@@ -232,6 +239,7 @@ impl Deployment {
             directory,
             configs: NodeConfig::read_all(directory).unwrap(),
             dead: &self.dead,
+            // The operator's shell has no credentials.
             user: || None,
         };
 
