@@ -54,9 +54,17 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
     })
 }
 
+/// Result of a [`check`] after which the server would start.
+pub(crate) enum LogReadiness {
+    /// The audit log can be opened.
+    Ready,
+    /// The audit log has this transient error. The server would retry in the background.
+    WouldRetry(AuditLogError),
+}
+
 /// Checks that the audit log can be opened, without changing anything. `created` lists the
 /// directories that a starting server creates before it opens the audit log, so they may still be
-/// missing. Returns the error, if any, that the server would retry instead of failing.
+/// missing.
 ///
 /// # Errors
 ///
@@ -64,9 +72,9 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
 pub(crate) fn check(
     settings: &AuditLogSettings,
     created: &[PathBuf],
-) -> Result<Option<AuditLogError>, NodeError> {
+) -> Result<LogReadiness, NodeError> {
     match audit::check(settings) {
-        Err(error) if error.is_transient() => return Ok(Some(error)),
+        Err(error) if error.is_transient() => return Ok(LogReadiness::WouldRetry(error)),
         result => result?,
     }
 
@@ -92,9 +100,9 @@ pub(crate) fn check(
     }
 
     match check_creatable("write", &settings.file.path) {
-        Err(error) if error.is_transient() => Ok(Some(error)),
+        Err(error) if error.is_transient() => Ok(LogReadiness::WouldRetry(error)),
         Err(error) => Err(error.into()),
-        Ok(()) => Ok(None),
+        Ok(()) => Ok(LogReadiness::Ready),
     }
 }
 
@@ -129,21 +137,20 @@ pub(crate) async fn start(
     let audit_metrics = metrics.enable_audit_metrics();
     let exit_guard = new_exit_guard("audit log");
     let start_task = task::spawn_blocking(move || {
-        // Read the run marker and the recorded log path now, before `begin_run` overwrites them.
-        // `lock_log` may run too late for that.
+        // The writer calls `lock_log` on its own thread, and if the log's folder hangs, the node
+        // starts without waiting for that call. So read what the previous run has left in the data
+        // directory now, before `begin_run` overwrites it.
         if let Some(data) = &data {
-            settings.previous_chain = AuditedRun::in_data_directory(data).previous_chain();
-            settings.was_written_before = audited_run::is_working_path(data, &settings.file.path);
+            let previous_run = AuditedRun::in_data_directory(data).read();
+            settings.previous_chain = previous_run.into_previous_chain();
+            settings.was_written_before =
+                audited_run::is_last_opened_path(data, &settings.file.path);
         }
 
-        // The writer calls `lock_log` on its own thread. If the log's folder hangs, the node starts
-        // without waiting for that call. The result is `Some` because a node always uses the lock.
-        writer::start(
-            settings,
-            move |settings: &mut _| Some(lock_log(settings, data.as_deref())),
-            audit_metrics,
-            exit_guard,
-        )
+        // The writer also supports logs without a lock, but a node always takes the lock.
+        let locate_and_lock =
+            move |settings: &mut AuditLogSettings| Some(lock_log(settings, data.as_deref()));
+        writer::start(settings, locate_and_lock, audit_metrics, exit_guard)
     });
 
     let log = start_task
@@ -168,7 +175,10 @@ fn lock_log(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation
             settings.file.neighbor = is_same_disk.then(|| data.to_owned());
         }
         // Without a data directory, the run marker is next to the log.
-        None => settings.previous_chain = AuditedRun::next_to_log(&location.path).previous_chain(),
+        None => {
+            let previous_run = AuditedRun::next_to_log(&location.path).read();
+            settings.previous_chain = previous_run.into_previous_chain();
+        }
     }
     location
 }
@@ -187,9 +197,9 @@ pub(crate) async fn begin_run(audit: &AuditSink, data: Option<&Path>) {
         run.begin().await;
     }
 
-    let working_log = audit.audit_log().filter(|log| log.facts().error.is_none());
-    if let (Some(data), Some(location)) = (data, working_log.and_then(AuditLog::location)) {
-        audited_run::record_working_path(data, &location.configured).await;
+    let writable_log = audit.audit_log().filter(|log| log.facts().error.is_none());
+    if let (Some(data), Some(location)) = (data, writable_log.and_then(AuditLog::location)) {
+        audited_run::record_opened_path(data, &location.configured).await;
     }
 }
 

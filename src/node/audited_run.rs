@@ -21,25 +21,25 @@ use keswick_base::tasks::task;
 use keswick_storage::replace_file;
 
 /// File in the data directory with the last `audit.file.path` at which the log could be opened.
-const WORKING_PATH_FILE: &str = "audit-path";
+const OPENED_PATH_FILE: &str = "audit-path";
 
-/// Returns whether `path` is the audit log path that [`record_working_path`] has last recorded.
+/// Returns whether `path` is the audit log path that [`record_opened_path`] has last recorded.
 /// Blocks.
-pub(crate) fn is_working_path(data_directory: &Path, path: &Path) -> bool {
-    let recorded = std::fs::read(data_directory.join(WORKING_PATH_FILE));
+pub(crate) fn is_last_opened_path(data_directory: &Path, path: &Path) -> bool {
+    let recorded = std::fs::read(data_directory.join(OPENED_PATH_FILE));
     recorded.is_ok_and(|recorded| recorded == path.as_os_str().as_encoded_bytes())
 }
 
 /// Records in the data directory that the audit log at `path` was opened successfully.
-pub(crate) async fn record_working_path(data_directory: &Path, path: &Path) {
+pub(crate) async fn record_opened_path(data_directory: &Path, path: &Path) {
     let data_directory = data_directory.to_owned();
     let path = path.to_owned();
     let write = task::spawn_blocking(move || {
-        if is_working_path(&data_directory, &path) {
+        if is_last_opened_path(&data_directory, &path) {
             return Ok(());
         }
         replace_file(
-            &data_directory.join(WORKING_PATH_FILE),
+            &data_directory.join(OPENED_PATH_FILE),
             path.as_os_str().as_encoded_bytes(),
         )
     });
@@ -47,6 +47,27 @@ pub(crate) async fn record_working_path(data_directory: &Path, path: &Path) {
     // Ignore the error of a full or failing disk. The only consequence is that the next start
     // treats a missing folder of the audit log as a wrong setting, not as an outage.
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, write).await;
+}
+
+/// What the run marker says about the server's previous run.
+pub(crate) enum PreviousRun {
+    /// There is no marker.
+    Unknown,
+    /// The run didn't close an audit log, or the marker is unreadable.
+    NotClosed,
+    /// The run closed its audit log, whose hash chain had this ID and length.
+    ClosedAt(String),
+}
+
+impl PreviousRun {
+    /// Encodes the result as the setting `previous_chain` of the audit log expects it.
+    pub(crate) fn into_previous_chain(self) -> Option<String> {
+        match self {
+            Self::Unknown => None,
+            Self::NotClosed => Some(String::new()),
+            Self::ClosedAt(chain) => Some(chain),
+        }
+    }
 }
 
 /// Path of the run marker, which names the audit log's hash chain at the end of the last run.
@@ -70,39 +91,38 @@ impl AuditedRun {
         Self(log.with_file_name(format!(".{name}.run")))
     }
 
-    /// Returns the end of the hash chain that has all records of the previous run. The string is
-    /// empty if that run didn't close an audit log, or the marker is unreadable. Returns `None` if
-    /// there is no marker. Blocks.
-    pub(crate) fn previous_chain(&self) -> Option<String> {
+    /// Reads the marker. Blocks.
+    pub(crate) fn read(&self) -> PreviousRun {
         match std::fs::read_to_string(&self.0) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            content => Some(content.unwrap_or_default()),
+            Ok(chain) if !chain.is_empty() => PreviousRun::ClosedAt(chain),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousRun::Unknown,
+            Ok(_) | Err(_) => PreviousRun::NotClosed,
         }
     }
 
     /// Empties the marker, to record that the server is about to serve keys.
     pub(crate) async fn begin(&self) {
-        if let Err(error) = self.write(String::new()).await {
+        if let Err(error) = self.write(String::new(), /* may_create */ true).await {
             let file = self.0.display();
             tracing::warn!(%file, %error, "failed to record this start for audit searches");
         }
     }
 
-    /// Records that the hash chain that ends at `chain` has all records of this run.
+    /// Records that the audit log has all records of this run. `chain` is the ID and length of its
+    /// hash chain. Only completes the marker that [`Self::begin`] has written, and creates none.
     pub(crate) async fn end(&self, chain: &str) {
         // Ignore the error of a full or failing disk: the next start then reports a gap.
-        let _ = self.write(chain.to_owned()).await;
+        let _ = self.write(chain.to_owned(), /* may_create */ false).await;
     }
 
-    /// Durably replaces the content of the marker. Only [`Self::begin`], whose `content` is empty,
-    /// creates the file.
-    async fn write(&self, content: String) -> io::Result<()> {
+    /// Durably replaces the content of the marker.
+    async fn write(&self, content: String, may_create: bool) -> io::Result<()> {
         let path = self.0.clone();
         let write = task::spawn_blocking(move || {
             let mut file = system::open_with_mode(
                 File::options()
                     .write(true)
-                    .create(content.is_empty())
+                    .create(may_create)
                     .truncate(true),
                 &path,
                 0o600,

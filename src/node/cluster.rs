@@ -11,6 +11,9 @@
 //!
 //! A *site* is a group of nodes that may be lost together. In a *takeover*, one site continues
 //! without the other. A *former data directory* is one that a repair has moved aside.
+//!
+//! A [`SlowStepNotice`] logs what the start is waiting for, unless it is dropped within a few
+//! seconds.
 
 mod cache;
 mod certificate_issuer;
@@ -62,7 +65,7 @@ use super::policies;
 use super::secrets::join_secrets::{self, JoinSecrets};
 use super::secrets::node_key;
 use super::secrets::root_key_monitor::{RootKeyMonitor, RootKeySource};
-use super::secrets::root_keys::ConfiguredRootKeys;
+use super::secrets::root_keys::{ConfiguredRootKeys, RequiredKeys};
 use super::secrets::unseal::UnwrapRetry;
 use super::startup::level_age;
 use super::startup::waiting::{SlowStepNotice, retry_while_unavailable};
@@ -131,10 +134,20 @@ async fn unseal(
         .iter()
         .map(|root| RootKeyId(root.key_id))
         .collect();
+    // A node without state doesn't know yet which keys the cluster uses.
+    let required = if used_ids.is_empty() {
+        RequiredKeys::All
+    } else {
+        RequiredKeys::FirstAnd(&used_ids)
+    };
 
     let _notice = SlowStepNotice::new("the root key");
-    let keyring =
-        configured_keys.keyring(None, &used_ids, share_collector, UnwrapRetry::UntilSuccess);
+    let keyring = configured_keys.keyring(
+        /* in_memory */ None,
+        required,
+        share_collector,
+        UnwrapRetry::UntilSuccess,
+    );
     let keyring = tokio::select! {
         // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members`
         // requests from other members.
@@ -204,7 +217,7 @@ pub(crate) struct RunningCluster {
     root_key_source: Published<RootKeySource>,
     /// File with this node's join secrets, if there is one.
     join_secret_file: Published<Option<PathBuf>>,
-    /// Results of the periodic check that the root keys would be available at a restart.
+    /// Whether the root keys would be available at a restart, according to a periodic check.
     root_key_availability: Arc<RootKeyAvailability>,
     /// Collects the key shares that may be needed to unlock the root keys.
     share_collector: KeyShareCollector,
@@ -296,7 +309,8 @@ impl RunningCluster {
             can_migrate,
             has_external_keystore,
         );
-        let root_keys = parts.root_keys.clone();
+        // Keep handles to the two values that a reload publishes to the Raft node.
+        let published_root_keys = parts.root_keys.clone();
         let published_can_migrate = parts.can_migrate.clone();
         let node = ClusterNode::start(parts, &Handle::current(), new_exit_guard)
             .await
@@ -325,7 +339,7 @@ impl RunningCluster {
             ),
             node,
             sealer,
-            root_keys,
+            root_keys: published_root_keys,
             can_migrate: published_can_migrate,
             migration_progress: Arc::default(),
             root_key_source: Published::new(configured_keys.restart_source()),
@@ -336,19 +350,30 @@ impl RunningCluster {
             key_lifecycle,
         };
 
-        running.serve_root_keys();
-        running.monitor_members();
-        running.monitor_secrets(&join_secrets);
-        let external = running.serve_keystore_probes(external);
+        let external = running.start_services(&join_secrets, external);
 
-        // Write `node.key` only after installing the request handlers, because other nodes may be
-        // waiting for a response.
+        // The file `node.key` lets this node fetch its root keys from other members after a
+        // restart. Writing it can block on a slow disk, so do that only now that the other members
+        // get their responses.
         running
             .update_node_key_file(&configured_keys, &join_secrets, running.sealer.keyring())
             .await;
 
         let store = running.build_keystore(external, can_migrate);
         Ok((running, store))
+    }
+
+    /// Installs the handlers for the other members' requests, and spawns the periodic checks.
+    /// Returns the external keystore, or `None` if the cluster stores the keys itself.
+    fn start_services(
+        &self,
+        join_secrets: &JoinSecrets,
+        external: Option<ExternalKeystore>,
+    ) -> Option<Arc<SharedKeyStore>> {
+        self.serve_root_keys();
+        self.monitor_members();
+        self.monitor_secrets(join_secrets);
+        self.serve_keystore_probes(external)
     }
 
     /// Responds from now on to sealed members that request root keys or key shares.
@@ -401,7 +426,8 @@ impl RunningCluster {
         external
     }
 
-    /// Starts the periodic checks that a restart would find the root keys and the `join_secrets`.
+    /// Spawns the tasks that periodically check whether a restart would find the root keys and the
+    /// `join_secrets`.
     fn monitor_secrets(&self, join_secrets: &JoinSecrets) {
         self.root_key_availability
             .record_join_secrets(join_secrets.ids());
@@ -409,8 +435,8 @@ impl RunningCluster {
         let monitor = RootKeyMonitor {
             raft: self.raft(),
             source: self.root_key_source.clone(),
-            seals: Arc::clone(&self.sealer),
-            shares: self.share_collector.clone(),
+            sealer: Arc::clone(&self.sealer),
+            share_collector: self.share_collector.clone(),
             results: Arc::clone(&self.root_key_availability),
         };
         drop(task::spawn(monitor.run()));

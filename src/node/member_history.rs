@@ -4,9 +4,10 @@
 //! The history is derived from the membership, not from commands, so it covers every way in which a
 //! member can leave.
 //!
-//! The history is not replicated. If all nodes that saw a member leave have left too, that member
-//! is forgotten. An audit search for that time still reports a gap: those nodes left later, so they
-//! are in the history, and their logs are missing too.
+//! The history is not replicated, so a member can be forgotten. Suppose that member A leaves, that
+//! only B sees this, and that B later leaves too. The remaining nodes know B, but not A. A search
+//! of the time in which A was a member still reports a gap, because the log of B is missing as
+//! well.
 
 use std::collections::BTreeMap;
 use std::io;

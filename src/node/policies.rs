@@ -122,7 +122,7 @@ fn log_implied_rights(raft: &RaftHandle) {
 /// Applies the cluster's policies, now and after each change. Returns a receiver for the revision
 /// in force.
 ///
-/// `watch` stops the node if the background task ends before the cluster does, because revoked
+/// `exit_guard` stops the node if the background task ends before the cluster does, because revoked
 /// rights must not stay in force.
 ///
 /// # Errors
@@ -131,7 +131,7 @@ fn log_implied_rights(raft: &RaftHandle) {
 pub(crate) async fn follow(
     raft: RaftHandle,
     authz: Addr<AuthzActor>,
-    mut watch: ActorExitGuard,
+    mut exit_guard: ActorExitGuard,
 ) -> Result<watch::Receiver<u64>, NodeError> {
     // Catch up first, so that changes made while this node was down apply from its first request.
     // Without a quorum, use the local policies.
@@ -150,7 +150,7 @@ pub(crate) async fn follow(
 
     let mut changes = raft.local().watch_policies();
     changes.mark_unchanged();
-    let mut revision = apply_policy_changes(&raft, &authz, None).await?;
+    let mut revision = apply_policy_changes(&raft, &authz, /* applied_revision */ None).await?;
 
     let node = raft.clone();
     drop(task::spawn_blocking(move || log_implied_rights(&node)));
@@ -169,7 +169,7 @@ pub(crate) async fn follow(
             revision_sender.send_replace(revision);
         }
         // This is a regular end, so the guard must not stop the node.
-        watch.disarm();
+        exit_guard.disarm();
     });
 
     Ok(receiver)

@@ -32,7 +32,7 @@ use tokio::sync::{oneshot, watch};
 pub(crate) use self::start::serve;
 use super::actor_reply::send_with_reply;
 use super::audit_log;
-use super::cluster::RunningCluster;
+use super::cluster::{ClusterStartupSettings, RunningCluster};
 use super::config_summary::after_reload;
 use super::error::NodeError;
 use super::keystore::migration::CurrentMigration;
@@ -112,7 +112,7 @@ fn configured_address(prepared: &PreparedConfig) -> &str {
 
 /// Settings that a reload doesn't change.
 struct StartupSettings {
-    cluster: Option<super::cluster::ClusterStartupSettings>,
+    cluster: Option<ClusterStartupSettings>,
     /// The configured `address`, or `None` if the command line overrides it.
     address: Option<String>,
     other_addresses: Vec<(String, PortApis)>,
@@ -142,8 +142,7 @@ impl StartupSettings {
         let mut warnings = Vec::new();
 
         if let (Some(running), Some(next)) = (&self.cluster, &cluster)
-            && running != next
-            && !(is_member && running.is_same_for_member(next))
+            && cluster_change_needs_restart(running, next, is_member)
         {
             warnings.push(
                 "changes to 'cluster', except for 'root_key', 'join_secret' and 'migrate', require \
@@ -166,6 +165,18 @@ impl StartupSettings {
 
         warnings
     }
+}
+
+/// Returns whether the `next` cluster settings differ from the `running` ones in a way that only a
+/// restart applies.
+fn cluster_change_needs_restart(
+    running: &ClusterStartupSettings,
+    next: &ClusterStartupSettings,
+    is_member: bool,
+) -> bool {
+    // A member ignores `cluster.members` and `cluster.id`, which only matter for a new cluster.
+    let is_change_ignored = is_member && running.is_same_for_member(next);
+    running != next && !is_change_ignored
 }
 
 impl Node {
@@ -205,14 +216,16 @@ impl Node {
         let next_keystore = self.prepare_keystore(
             prepared.keystore,
             &prepared.predefined_keys,
-            &prepared.creator,
+            &prepared.key_creation,
         );
 
+        // The actors' replies are awaited only at the end, so that a slow actor doesn't delay the
+        // messages to the others.
         let mut replies = Vec::new();
+
+        // Switch to the new keystore.
         let mut keystore_error = None;
-        let mut cut_over_warning = None;
-        // Send all messages before waiting for any reply, so that a slow actor doesn't delay the
-        // others.
+        let mut migration_warning = None;
         match next_keystore.await {
             Ok(NextKeystore {
                 store, migration, ..
@@ -220,7 +233,8 @@ impl Node {
                 replies.push(send_with_reply(&self.gateway_actor, "gateway", |reply| {
                     ReplaceStore { store, reply }
                 }));
-                cut_over_warning = self.migration.cut_over_warning();
+                // If the switch ends a migration, warn of the entries that it has not copied.
+                migration_warning = self.migration.cut_over_warning();
                 self.migration.set_current(migration, fingerprints);
             }
             // The settings of the keystore are unchanged. Keep the keystore in use, and apply the
@@ -239,7 +253,7 @@ impl Node {
             mut warnings,
             ..
         } = prepared;
-        warnings.extend(cut_over_warning);
+        warnings.extend(migration_warning);
         warnings.extend(crate::routes::lost_access_warnings(
             &self.routes.load(),
             &routes,
@@ -252,6 +266,7 @@ impl Node {
         routes.logins.inherit(&self.routes.load().logins);
         self.routes.publish(routes);
 
+        // Send the new settings to the other actors.
         replies.extend([
             send_with_reply(&self.cache_actor, "cache", |reply| ReplaceExpiry {
                 expiry,
@@ -263,6 +278,7 @@ impl Node {
             send_with_reply(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply }),
         ]);
 
+        // Apply the settings that need no actor.
         self.applied.publish(AppliedSettings {
             keystore: fingerprints,
             tls: prepared.tls_settings,
@@ -339,7 +355,7 @@ impl Node {
         &self,
         keystore: PreparedKeystore,
         names: &[String],
-        creator: &KeyCreationSettings,
+        key_creation: &KeyCreationSettings,
     ) -> Result<NextKeystore, NodeError> {
         let current = self.gateway.store();
         keystore
@@ -351,7 +367,7 @@ impl Node {
             .await?;
 
         // Make the keys that are created below appear in the audit log.
-        creator.recorder.connect(self.audit.audit_log());
+        key_creation.recorder.connect(self.audit.audit_log());
         match (&self.cluster, &next.secrets) {
             (Some(cluster), Some(secrets)) => {
                 cluster.use_secrets(secrets)?;
@@ -360,10 +376,10 @@ impl Node {
                 self.gateway.create_keys_when_possible(
                     &next.store,
                     names.to_vec(),
-                    creator.clone(),
+                    key_creation.clone(),
                 );
             }
-            _ => create_predefined_keys(&*next.store, names, creator).await?,
+            _ => create_predefined_keys(&*next.store, names, key_creation).await?,
         }
 
         Ok(next)

@@ -30,13 +30,7 @@ impl RunningCluster {
     pub(crate) fn cache(&self, gateway: KeystoreHandle, recorder: OwnChangeRecorder) -> KeyCache {
         let raft = self.node.handle().clone();
         let node = raft.clone();
-        // Keys from an external keystore need no quorum. Cache expiry limits how stale they can
-        // get. A node that was removed from the cluster must not use its cached keys either way.
-        let is_external = |state: &State| state.key_location() == KeyLocation::Elsewhere;
-        let is_outdated = move || {
-            node.reads().has_lost_contact()
-                && (node.recovery().is_removed() || !node.local().with_state(is_external))
-        };
+        let is_outdated = move || is_cache_outdated(&node);
         let cache = KeyCache::with_outdated_check(gateway.clone(), is_outdated);
 
         let keystore = self.raft_keystore();
@@ -74,13 +68,28 @@ impl RunningCluster {
     }
 }
 
-/// Drops changed keys from the cache, or all keys if their names are unknown. A change is applied
-/// before this task sees it, so later loads include the change.
+/// Returns whether the cached keys must not be used, because this node may have missed changes.
+fn is_cache_outdated(raft: &RaftHandle) -> bool {
+    // A node that was removed from the cluster also counts as having lost contact.
+    if !raft.reads().has_lost_contact() {
+        return false;
+    }
+    if raft.recovery().is_removed() {
+        return true;
+    }
+
+    // Keys from an external keystore need no quorum. Cache expiry limits how stale they can get.
+    let needs_quorum = |state: &State| state.key_location() != KeyLocation::Elsewhere;
+    raft.local().with_state(needs_quorum)
+}
+
+/// Drops changed keys from the cache, or all keys if their names are unknown. A key is dropped only
+/// after its change has been applied, so the cache can't load the old value again.
 ///
 /// `progress_sender` receives the index of the last log entry that the cache reflects.
 async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watch::Sender<u64>) {
-    // `index` counts all log entries. `revision` is the position in a separate list of the keys
-    // that have changed.
+    // `index` is the last log entry that this task has seen. The node also keeps a limited history
+    // of the changes to key versions, and `revision` is how far this task has read that history.
     let mut index = raft.local().applied_index();
     let mut deletions = raft.local().with_state(Deletions::of);
     let mut revision = raft.local().version_changes().revision();
@@ -99,7 +108,7 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watc
         // Drop only the changed keys if possible: an external keystore may be unreachable, so that
         // the other keys couldn't be reloaded.
         match changed_keys {
-            Some(names) if deletions_now.are_all_among_changed_keys(deletions, names.len()) => {
+            Some(names) if deletions_now.are_explained_by_changes(deletions, names.len()) => {
                 names.iter().for_each(|name| cache.invalidate(name));
             }
             _ => cache.gateway().start_new_generation(),
@@ -125,86 +134,115 @@ impl Deletions {
         }
     }
 
-    /// Returns whether every key that was deleted since `earlier` is among the `changed_count` keys
-    /// that are known to have changed in that time.
-    fn are_all_among_changed_keys(self, earlier: Self, changed_count: usize) -> bool {
+    /// Returns whether the `changed_count` keys in the history of changes can account for all
+    /// deletions since `earlier`. The state only counts deletions and doesn't name the keys, so
+    /// only the numbers can be compared.
+    fn are_explained_by_changes(self, earlier: Self, changed_count: usize) -> bool {
         let deleted_count = self.epoch.wrapping_sub(earlier.epoch);
         if deleted_count == 0 {
             return true;
         }
 
-        // In an external keystore, a deletion takes and releases a cluster-wide lock on the name,
-        // which counts as a change of that key. If the cluster stores the keys itself, or there are
-        // more deletions than changed keys, the names of the deleted keys are treated as unknown.
+        // Only with an external keystore does every deletion show up in the history: it takes and
+        // releases a cluster-wide lock on the name, which is recorded as a change of that key.
         earlier.is_external && self.is_external && deleted_count <= changed_count as u64
     }
 }
 
-/// Logs when this node will stop serving keys, once for each loss of the quorum that outlasts an
-/// election. `checks` counts the consecutive calls that have found the quorum lost for that long.
-fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
+/// Warns, once for each loss of the quorum, when this node will stop serving keys.
+#[derive(Default)]
+struct ReadDeadlineWarner {
+    /// Number of consecutive checks that have found the quorum lost.
+    failed_checks: u32,
+}
+
+impl ReadDeadlineWarner {
+    /// A shorter loss of the quorum, such as during an election, is not logged.
     const LOGGED_AFTER: Duration = Duration::from_secs(5);
 
-    let Some(warning) = raft.reads().read_deadline_warning() else {
-        *checks = 0;
-        return;
-    };
-    let contact_age = raft.local().contact_age();
-    if contact_age.is_none_or(|age| age <= LOGGED_AFTER) {
-        *checks = 0;
-        return;
+    /// One failed check can be a false alarm: when contact resumes, it only counts after a round of
+    /// requests has confirmed it. The pause before the second check leaves time for that round.
+    const CHECKS_UNTIL_WARNING: u32 = 2;
+
+    fn check(&mut self, raft: &RaftHandle) {
+        let Some(warning) = raft.reads().read_deadline_warning() else {
+            self.failed_checks = 0;
+            return;
+        };
+        let contact_age = raft.local().contact_age();
+        if contact_age.is_none_or(|age| age <= Self::LOGGED_AFTER) {
+            self.failed_checks = 0;
+            return;
+        }
+
+        self.failed_checks = self.failed_checks.saturating_add(1);
+        if self.failed_checks == Self::CHECKS_UNTIL_WARNING {
+            tracing::warn!("{warning}; run 'kes cluster diagnose'");
+        }
+    }
+}
+
+/// How this node stands with its cluster at one check of [`follow_staleness`].
+#[derive(Clone, Copy)]
+struct Standing {
+    /// Whether the node has had no contact with a quorum for longer than `cluster.stale_reads`, or
+    /// refuses its leader.
+    is_stale: bool,
+    /// Whether the node refuses its leader, because their logs conflict or a recovery has excluded
+    /// the node. Such a node loads no keys at all.
+    refuses_leader: bool,
+}
+
+impl Standing {
+    fn has_lost_quorum_since(self, previous: Self) -> bool {
+        self.is_stale && !previous.is_stale && !self.refuses_leader
     }
 
-    // Log at the second check, because the first can be a false alarm. A leader knows of its quorum
-    // only after a read barrier, a round of requests to the members, has confirmed it. Until then,
-    // the age of its last contact is counted from its start.
-    *checks = checks.saturating_add(1);
-    if *checks == 2 {
-        tracing::warn!("{warning}; run 'kes cluster diagnose'");
+    fn has_worsened_since(self, previous: Self) -> bool {
+        (self.is_stale && !previous.is_stale) || (self.refuses_leader && !previous.refuses_leader)
     }
 }
 
 /// Invalidates the cache while this node can't reach a quorum, because it would miss key deletions.
 ///
-/// A node is *stale* once it has had no contact with a quorum for longer than
-/// `cluster.stale_reads`. Keys stored in the cluster can't be reloaded during that time. Keys from
-/// an external keystore are reloaded periodically. A node *refuses* its leader if their logs
-/// conflict, or if a recovery has excluded the node. Such a node loads no keys at all.
+/// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore
+/// are reloaded periodically.
 async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
     let reload_interval = raft
         .local()
         .settings()
         .stale_reads_max
         .max(STALENESS_INTERVAL);
-    let mut was_stale = raft.reads().is_stale();
-    let mut was_refusing = false;
+    let mut previous = Standing {
+        is_stale: raft.reads().is_stale(),
+        refuses_leader: false,
+    };
     let mut invalidated_at = Instant::now();
-    let mut checks_without_quorum = 0;
+    let mut deadline_warner = ReadDeadlineWarner::default();
 
     loop {
         tokio::time::sleep(STALENESS_INTERVAL).await;
-        announce_read_deadline(&raft, &mut checks_without_quorum);
+        deadline_warner.check(&raft);
 
-        let is_stale = raft.reads().is_stale();
-        let is_refusing = raft.recovery().refuses_leader();
-        let has_become_stale = is_stale && !was_stale;
-        // A node that refuses its leader becomes stale too, but not because the quorum is lost.
-        let has_just_lost_quorum = has_become_stale && !is_refusing;
-        if has_just_lost_quorum && !raft.local().settings().decrypts_without_quorum {
+        let current = Standing {
+            is_stale: raft.reads().is_stale(),
+            refuses_leader: raft.recovery().refuses_leader(),
+        };
+        if current.has_lost_quorum_since(previous)
+            && !raft.local().settings().decrypts_without_quorum
+        {
             tracing::error!(
                 "quorum lost for longer than cluster.stale_reads; no longer serving cached keys"
             );
         }
 
-        let keys_elsewhere = raft.local().with_state(State::keys_elsewhere);
-        let is_reload_due = keys_elsewhere && invalidated_at.elapsed() >= reload_interval;
-        let has_begun_refusing = is_refusing && !was_refusing;
-        if is_stale && (has_become_stale || has_begun_refusing || is_reload_due) {
+        let has_external_keys = raft.local().with_state(State::keys_elsewhere);
+        let is_reload_due = has_external_keys && invalidated_at.elapsed() >= reload_interval;
+        if current.is_stale && (current.has_worsened_since(previous) || is_reload_due) {
             gateway.start_new_generation();
             invalidated_at = Instant::now();
         }
 
-        was_stale = is_stale;
-        was_refusing = is_refusing;
+        previous = current;
     }
 }

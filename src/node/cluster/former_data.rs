@@ -5,9 +5,10 @@
 //! beside the data directory. A background task compares these snapshots with the cluster, and
 //! publishes the result for the diagnosis.
 //!
-//! The operator *ends* the takeover after merging the lost site's keys into the cluster. Until
-//! then, the newest scheduled snapshot is compared too, because either site may have written it.
-//! The snapshot scheduler makes a similar comparison, but only when it writes the next snapshot.
+//! Both sites may write their scheduled snapshots to the same place, so the newest one may have
+//! keys of the lost site. It is therefore compared too, until the operator has merged those keys
+//! into the cluster. This can't be left to the snapshot scheduler, which compares only when it
+//! writes the next snapshot.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,31 +52,32 @@ pub(super) async fn watch(
         let started_at = Instant::now();
         let applied = local.applied_index();
         let state = local.state();
-        let name = local.settings().name.clone();
-        let data = data.clone();
-        let sealer = Arc::clone(&sealer);
         let previous = former_data.load_full();
 
+        // Until the scheduled snapshots are listed, the result may lack the newest one. Readers of
+        // the result learn that from `awaits_listing`.
         let listing = snapshot_listing.load_full();
         let awaits_listing = listing.is_none() && snapshot_schedule.load().is_some();
-
-        let is_takeover_ended = !state.awaits_merge();
         let newest = match &*listing {
-            Some(snapshots) if !is_takeover_ended => newest_file(snapshots),
+            Some(snapshots) if state.awaits_merge() => newest_file(snapshots),
             _ => None,
         };
 
         // Without a cluster ID, this node has no cluster state to compare with yet.
-        if state.cluster_id().is_some()
-            && let Ok(result) = spawn_blocking(move || {
+        if state.cluster_id().is_some() {
+            let name = local.settings().name.clone();
+            let data = data.clone();
+            let sealer = Arc::clone(&sealer);
+            let comparison = spawn_blocking(move || {
                 inspect(&data, &name, newest, applied, &state, &sealer, &previous)
-            })
-            .await
-        {
-            former_data.publish(FormerData {
-                awaits_listing,
-                ..result
             });
+
+            if let Ok(result) = comparison.await {
+                former_data.publish(FormerData {
+                    awaits_listing,
+                    ..result
+                });
+            }
         }
 
         sleep(PAUSE.max(started_at.elapsed() * PAUSE_FACTOR)).await;

@@ -23,7 +23,7 @@ use super::{ExternalKeystore, PreparedCluster, RunningCluster, root_key_ids};
 use crate::error::NodeError;
 use crate::keystore::{KeystoreOpening, ensure_has_keys_of};
 use crate::secrets::root_key_file::IN_MEMORY;
-use crate::secrets::root_keys::ConfiguredRootKeys;
+use crate::secrets::root_keys::{ConfiguredRootKeys, RequiredKeys};
 use crate::secrets::unseal::UnwrapRetry;
 
 impl RunningCluster {
@@ -60,16 +60,20 @@ impl RunningCluster {
         };
 
         // All checks have passed. The following changes stay in effect even if the rest of the
-        // reload fails. The node key file lets a restarted node fetch its root keys from members.
+        // reload fails.
+
+        // Update the file that lets this node fetch its root keys from members after a restart.
         let keyring = next_sealer.keyring();
         self.update_node_key_file(configured_keys, &prepared.join_secrets, keyring)
             .await;
 
-        // The first two settings are for the periodic checks that a restart would find its secrets.
+        // Tell the background checks where a restart would look for the root keys and join secrets.
         self.root_key_source
             .publish(configured_keys.restart_source());
         self.join_secret_file
             .publish(prepared.join_secrets.file.clone());
+
+        // Apply the settings for migrations, snapshots and the external keystore.
         self.can_migrate.publish(prepared.can_migrate);
         self.snapshots.set_schedule(prepared.snapshots);
         self.external.publish(external.clone());
@@ -98,7 +102,7 @@ impl RunningCluster {
         let keyring = configured_keys
             .keyring(
                 Some(current_keyring),
-                ConfiguredRootKeys::REQUIRE_ALL,
+                RequiredKeys::All,
                 &self.share_collector,
                 UnwrapRetry::Once,
             )
@@ -187,23 +191,24 @@ impl RunningCluster {
         )))
     }
 
-    /// Prepares `next` to replace the current external keystore. Unless missing keys are allowed,
-    /// checks that `next` has the current keys and that the other nodes use the same keystore.
+    /// Prepares `external` to replace the current external keystore. Unless missing keys are
+    /// allowed, checks that it has the current keys and that the other nodes use the same keystore.
     async fn prepare_replacement_keystore(
         &self,
-        next: ExternalKeystore,
+        external: ExternalKeystore,
     ) -> Result<Arc<SharedKeyStore>, NodeError> {
-        let names = next.predefined_keys.clone();
-        let opening = next.opening;
-        let has_same_settings = opening == KeystoreOpening::Reload;
-        let must_have_same_keys = !next.allow_missing_keys
-            && self.node.handle().local().with_state(State::keys_elsewhere);
+        let names = external.predefined_keys.clone();
+        let opening = external.opening;
+        // The check is pointless while the cluster itself stores the keys, as before a migration.
+        let are_keys_external = || self.node.handle().local().with_state(State::keys_elsewhere);
+        let must_have_same_keys = !external.allow_missing_keys && are_keys_external();
 
-        let next = self.shared_keystore(next);
-        // With unchanged settings, `next` inherits the proof that all nodes see the same keystore.
-        // A reload during an outage then doesn't stop this node from serving keys.
+        let next = self.shared_keystore(external);
+        // A node serves keys only after other members have confirmed that they see the same
+        // keystore. With unchanged settings, `next` inherits that confirmation from `current`, so
+        // that a reload during an outage doesn't stop this node from serving keys.
         if let Some(current) = &*self.external.load_full()
-            && has_same_settings
+            && opening == KeystoreOpening::Unchanged
         {
             next.continue_after(current);
         }
@@ -245,6 +250,8 @@ impl RunningCluster {
     /// [`NodeError::ClusterComponent`] if TLS can't use the new secrets. The former ones stay in
     /// use in that case.
     pub(crate) fn use_secrets(&self, next: &ReloadedClusterSecrets) -> Result<(), NodeError> {
+        // This node's TLS certificate proves to the other members which root keys it has, and is
+        // issued from a join secret. Update it first, because only that step can fail.
         self.node
             .handle()
             .root_keys()

@@ -86,6 +86,9 @@ impl CurrentMigration {
     /// Starts a migration between two keystores, or reuses the running one if the keystore
     /// fingerprints match.
     ///
+    /// `allows_missing_keys` skips the checks that `from` is complete: that it has every key of
+    /// `to`, and that no earlier migration has marked it as unusable.
+    ///
     /// # Errors
     ///
     /// [`NodeError`] if keys can't migrate between these keystores.
@@ -104,9 +107,11 @@ impl CurrentMigration {
             return Ok(running);
         }
 
-        // Another migration may still be running. End it first, with `from` as the keystore to
-        // serve.
+        // An earlier migration may still be running, and must end first. Its target is normally the
+        // source of the new migration, so the earlier migration cuts over to `from`.
         let from = self.cut_over_to(from, fingerprints).await?;
+
+        // Check that these are two different keystores, and that `from` is safe to serve.
         ensure_distinct(&*from, &to).await?;
         ensure_pair(&*from, &*to, allows_missing_keys).await?;
         Ok(LiveMigration::open(from, to, &Handle::current()))

@@ -51,7 +51,7 @@ pub(crate) enum KeystoreOpening {
     Start,
     /// The node reloads its configuration, in which the settings of the keystore in use are
     /// unchanged.
-    Reload,
+    Unchanged,
     /// The node reloads its configuration, which has other settings for the keystore in use.
     Replacement,
 }
@@ -65,11 +65,13 @@ pub(crate) struct PreparedKeystore {
     pub(crate) allow_missing_keys: bool,
 }
 
-/// Where a prepared configuration stores its keys. For a reload, the keystores are already
-/// connected.
+/// Where a prepared configuration stores its keys.
+///
+/// An [`UnconnectedKeystore`] connects on demand. A starting node does that later, in
+/// [`PreparedKeystore::start`]. For a reload, [`Self::open`] has already done it.
 pub(crate) enum PreparedKeyLocation {
     /// A single keystore.
-    Open(UnconnectedKeystore),
+    Single(UnconnectedKeystore),
     /// The source and target keystores of a migration.
     Migrating {
         /// The old keystore, which is still authoritative.
@@ -94,8 +96,11 @@ pub(crate) struct NextKeystore {
 }
 
 impl PreparedKeyLocation {
-    /// Opens the configured keystore, behind `cluster` if there is one. `names` are the predefined
-    /// keys, which probably exist.
+    /// Sets up the configured keystore. With a `cluster`, the keys are either in the cluster
+    /// itself, or in an external keystore whose use the cluster coordinates.
+    ///
+    /// `names` are the predefined keys. A reload uses them as samples, to check that a replacement
+    /// keystore has the keys of the current one.
     ///
     /// # Errors
     ///
@@ -116,7 +121,7 @@ impl PreparedKeyLocation {
         }
 
         let keystore = UnconnectedKeystore::new(keystore).await?;
-        let store = Arc::clone(&keystore.store);
+        let unchecked_store = Arc::clone(&keystore.store);
         let connect = move || connect_for_use(keystore.clone(), allow_missing_keys);
         let store = match connect().await {
             Ok(store) => store,
@@ -124,8 +129,8 @@ impl PreparedKeyLocation {
             // keys may be in the cluster. The migration markers can't be read now, so check them at
             // the first use.
             Err(error) if error.is_transient() && opening == KeystoreOpening::Start => {
-                let store = checked_at_first_use(store, allow_missing_keys);
-                connect_in_background(store, error, move || connect().map_ok(drop))
+                let guarded_store = checked_at_first_use(unchecked_store, allow_missing_keys);
+                connect_in_background(guarded_store, error, move || connect().map_ok(drop))
             }
             Err(error) => return Err(error),
         };
@@ -145,7 +150,7 @@ impl PreparedKeyLocation {
     pub(crate) fn data_directory(&self) -> Option<PathBuf> {
         match self {
             Self::Cluster(cluster) => Some(cluster.path.clone()),
-            Self::Open(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
+            Self::Single(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
         }
     }
 
@@ -153,14 +158,16 @@ impl PreparedKeyLocation {
     pub(crate) fn startup_settings(&self) -> Option<ClusterStartupSettings> {
         match self {
             Self::Cluster(cluster) => Some(cluster.startup_settings()),
-            Self::Open(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
+            Self::Single(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
         }
     }
 
     /// Returns the authoritative keystore of a server without a cluster.
     pub(crate) fn standalone_keystore(&self) -> Option<&Arc<dyn KeyStore>> {
         match self {
-            Self::Open(keystore) | Self::Migrating { from: keystore, .. } => Some(&keystore.store),
+            Self::Single(keystore) | Self::Migrating { from: keystore, .. } => {
+                Some(&keystore.store)
+            }
             Self::Cluster(_) | Self::Unavailable(_) => None,
         }
     }
@@ -168,7 +175,7 @@ impl PreparedKeyLocation {
     /// Returns the kind and location of the keystore, for the startup banner.
     pub(crate) fn describe(&self) -> StoreDescription {
         match self {
-            Self::Open(keystore) | Self::Migrating { from: keystore, .. } => {
+            Self::Single(keystore) | Self::Migrating { from: keystore, .. } => {
                 keystore.store.describe()
             }
             Self::Cluster(cluster) => cluster.describe(),
@@ -192,7 +199,7 @@ async fn open_standalone(
     }
 
     let Some(from) = migrate_from else {
-        return Ok(PreparedKeyLocation::Open(to));
+        return Ok(PreparedKeyLocation::Single(to));
     };
 
     let in_section = |error: NodeError| error.in_section(MIGRATE_FROM);
@@ -255,16 +262,24 @@ impl PairCheck {
     }
 }
 
-/// Connects to both keystores of a migration at startup, and returns the old and the new one.
+/// The keystores of a migration at startup.
+struct KeystorePair {
+    old: Arc<dyn KeyStore>,
+    new: Arc<dyn KeyStore>,
+}
+
+/// Connects to both keystores of a migration at startup.
 ///
-/// If only the new keystore is unavailable, the node starts with the old one, unless a marker says
-/// that the new one may have been in use. Until the two have been compared, the old keystore only
-/// serves the keys that it has, because the new one may have more.
+/// If only the new keystore is unavailable, the node can start with the old one. That requires that
+/// the old keystore has keys, and no marker which says that the new one may have been in use.
+///
+/// The new keystore may still have more keys. Until the two have been compared, the old one
+/// therefore accepts no changes, and never reports a key as not found.
 async fn connect_pair(
     from: &UnconnectedKeystore,
     to: &UnconnectedKeystore,
     allow_missing_keys: bool,
-) -> Result<[Arc<dyn KeyStore>; 2], NodeError> {
+) -> Result<KeystorePair, NodeError> {
     from.connect()
         .await
         .map_err(|error| error.in_section(MIGRATE_FROM))?;
@@ -283,12 +298,17 @@ async fn connect_pair(
     let old = Arc::clone(&from.store);
     let new = Arc::clone(&to.store);
     match run_check().await {
-        Ok(()) => Ok([old, new]),
+        Ok(()) => Ok(KeystorePair { old, new }),
         Err(error) if error.is_transient() && can_serve_alone(&*old).await? => {
-            // Repeat the check in the background. The old keystore is connected, but its wrapper
-            // allows only reads of existing keys until the check succeeds and clears `problem`.
-            let old = ConnectingKeyStore::new(old, problem).serving_existing_keys(is_old_usable);
-            Ok([Arc::new(old), connect_in_background(new, error, run_check)])
+            // The wrapper allows only reads of existing keys while `problem` is set, and none once
+            // `is_old_usable` is cleared. The check updates both, and is repeated in the
+            // background.
+            let restricted_old =
+                ConnectingKeyStore::new(old, problem).serving_existing_keys(is_old_usable);
+            Ok(KeystorePair {
+                old: Arc::new(restricted_old),
+                new: connect_in_background(new, error, run_check),
+            })
         }
         Err(error) => Err(error),
     }
@@ -307,7 +327,7 @@ pub(crate) async fn ensure_has_keys_of(
         // `ensure_can_replace` only compares a sample. Changed settings call for a comparison of
         // all keys.
         KeystoreOpening::Replacement => ensure_same_or_complete(current, next).await,
-        KeystoreOpening::Start | KeystoreOpening::Reload => Ok(()),
+        KeystoreOpening::Start | KeystoreOpening::Unchanged => Ok(()),
     }
 }
 
@@ -316,7 +336,7 @@ pub(crate) struct StartedKeystore {
     pub(crate) store: Arc<dyn KeyStore>,
     pub(crate) cluster: Option<RunningCluster>,
     /// Whether all predefined keys are known to exist.
-    pub(crate) has_predefined_keys: bool,
+    pub(crate) has_created_predefined_keys: bool,
 }
 
 impl PreparedKeystore {
@@ -345,14 +365,14 @@ impl PreparedKeystore {
         let _notice = is_standalone.then(|| SlowStepNotice::new("the keystore"));
 
         let store: Arc<dyn KeyStore> = match self.store {
-            PreparedKeyLocation::Open(keystore) => {
+            PreparedKeyLocation::Single(keystore) => {
                 let connect = async || connect_for_use(keystore.clone(), allow_missing_keys).await;
                 retry_while_unavailable(connect, &on_wait).await?
             }
             PreparedKeyLocation::Migrating { from, to } => {
                 let connect = async || connect_pair(&from, &to, allow_missing_keys).await;
-                let [from, to] = retry_while_unavailable(connect, &on_wait).await?;
-                let store = LiveMigration::open(from, to, &Handle::current());
+                let KeystorePair { old, new } = retry_while_unavailable(connect, &on_wait).await?;
+                let store = LiveMigration::open(old, new, &Handle::current());
                 migration.set_current(Some(Arc::clone(&store)), self.fingerprints);
                 store
             }
@@ -362,10 +382,10 @@ impl PreparedKeystore {
 
                 // Only a single node can create keys without waiting for other nodes. Keys that are
                 // not created now are created in the background later.
-                let mut has_predefined_keys = false;
+                let mut has_created_predefined_keys = false;
                 if cluster.is_ready_single_node() {
                     match create_predefined_keys(&*store, names, creation_settings).await {
-                        Ok(()) => has_predefined_keys = true,
+                        Ok(()) => has_created_predefined_keys = true,
                         Err(error) if error.is_transient() => {}
                         Err(error) => return Err(error),
                     }
@@ -373,7 +393,7 @@ impl PreparedKeystore {
                 return Ok(StartedKeystore {
                     store,
                     cluster: Some(cluster),
-                    has_predefined_keys,
+                    has_created_predefined_keys,
                 });
             }
             PreparedKeyLocation::Unavailable(error) => return Err(*error),
@@ -384,12 +404,12 @@ impl PreparedKeystore {
         Ok(StartedKeystore {
             store,
             cluster: None,
-            has_predefined_keys: true,
+            has_created_predefined_keys: true,
         })
     }
 
     /// Checks that no keys would be lost by switching from the `current` keystore to this one.
-    /// `names` lists the predefined keys, which probably exist.
+    /// `names` lists the predefined keys, which are looked up as samples.
     ///
     /// # Errors
     ///
@@ -401,7 +421,7 @@ impl PreparedKeystore {
         names: &[String],
     ) -> Result<(), NodeError> {
         let next = match &self.store {
-            PreparedKeyLocation::Open(keystore)
+            PreparedKeyLocation::Single(keystore)
             | PreparedKeyLocation::Migrating { from: keystore, .. } => &keystore.store,
             // For a cluster, `RunningCluster::prepare_reload` does this check.
             PreparedKeyLocation::Cluster(_) | PreparedKeyLocation::Unavailable(_) => return Ok(()),
@@ -435,7 +455,7 @@ impl PreparedKeystore {
         cluster: Option<&RunningCluster>,
     ) -> Result<NextKeystore, NodeError> {
         match (self.store, cluster) {
-            (PreparedKeyLocation::Open(keystore), None) => {
+            (PreparedKeyLocation::Single(keystore), None) => {
                 // Removing the section `migrate` ends a running migration. Without one, this call
                 // returns the keystore unchanged.
                 let store = migration

@@ -19,12 +19,13 @@ use keswick_keystore::{Extension, KeyStore, StoreError};
 use keswick_storage::{DataDir, DirError};
 use keswick_wire::diagnosis::FolderFacts;
 
+use crate::audit_log::LogReadiness;
 use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
 use crate::keystore::{MIGRATE_FROM, open};
 use crate::secrets::root_key_file::{plain_copy_warning, read_protections};
 use crate::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
-use crate::startup::prepare::{NonKeystoreConfig, key_creator};
+use crate::startup::prepare::{NonKeystoreConfig, key_creation_settings};
 use crate::startup::writable::{check_created_directory, check_directory};
 use crate::tls::TlsSettings;
 use crate::{audit_log, export, listen_address, routes};
@@ -106,7 +107,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         &TlsSettings::from_config(&config),
         Timestamp::now(),
     )?;
-    let creation_settings = key_creator(&config);
+    let creation_settings = key_creation_settings(&config);
     let audit_settings = audit_log::settings(&config);
 
     if let Some(address) = address.or(config.address.as_deref()) {
@@ -146,10 +147,12 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             .into_iter()
             .chain(keystore_directory)
             .collect();
-        let transient_error = audit_log::check(&settings, &created_directories)?;
-        findings.warnings.extend(transient_error.map(|problem| {
-            format!("{problem}; the server would start, and retry until the file is writable")
-        }));
+        let readiness = audit_log::check(&settings, &created_directories)?;
+        if let LogReadiness::WouldRetry(problem) = readiness {
+            findings.warnings.push(format!(
+                "{problem}; the server would start, and retry until the file is writable"
+            ));
+        }
     }
 
     Box::pin(check_keystores(
@@ -200,23 +203,22 @@ async fn check_keystores(
     let keystore_checks = async {
         if let Some(migrate) = migrate {
             check_keystore(
-                MIGRATE_FROM,
+                KeystoreRole::MigrationSource,
                 migrate.from,
-                /* creation_settings */ None,
                 &mut open_stores,
                 findings,
             )
             .await?;
         }
         check_keystore(
-            "keystore",
+            KeystoreRole::Main(creation_settings),
             keystore,
-            Some(creation_settings),
             &mut open_stores,
             findings,
         )
         .await?;
 
+        // With `allow_missing_keys`, the server also serves an incomplete keystore.
         if !allow_missing_keys {
             check_migration_state(&open_stores, findings).await?;
         }
@@ -238,8 +240,11 @@ async fn check_keystores(
     result
 }
 
-/// Checks that no unfinished or finished migration forbids serving the `open_stores`. These are the
-/// configured keystores that exist, with the old keystore of a migration first.
+/// Fails if a keystore is only half filled by a migration, or if its keys have been migrated to
+/// another keystore. A migration records both states in special entries, its *markers*.
+///
+/// `open_stores` are the configured keystores that exist, with the old keystore of a migration
+/// first.
 async fn check_migration_state(
     open_stores: &[Arc<dyn KeyStore>],
     findings: &mut Findings,
@@ -304,16 +309,30 @@ fn check_data_directory(path: &Path) -> Result<(), DirError> {
     })
 }
 
-/// Opens the keystore configured in `section`, and checks this server's permissions on it.
-///
-/// Adds the keystore to `open_stores`, unless a start would have to create it.
-///
-/// The secrets of AWS KMS clients are derived from one key in the keystore. If `creation_settings`
-/// is given, warns if an ordinary client has created that key, and so may know those secrets.
+/// The purpose of a configured keystore.
+#[derive(Clone, Copy)]
+enum KeystoreRole<'a> {
+    /// The section `keystore`, in which the server creates keys with these settings.
+    Main(&'a KeyCreationSettings),
+    /// The old keystore of a migration.
+    MigrationSource,
+}
+
+impl KeystoreRole<'_> {
+    /// Returns the name of the configuration section, for messages.
+    fn section(self) -> &'static str {
+        match self {
+            Self::Main(_) => "keystore",
+            Self::MigrationSource => MIGRATE_FROM,
+        }
+    }
+}
+
+/// Opens a keystore, and checks this server's permissions on it. Adds the keystore to
+/// `open_stores`, unless a start would have to create it.
 async fn check_keystore(
-    section: &str,
+    role: KeystoreRole<'_>,
     config: KeystoreConfig,
-    creation_settings: Option<&KeyCreationSettings>,
     open_stores: &mut Vec<Arc<dyn KeyStore>>,
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
@@ -321,56 +340,73 @@ async fn check_keystore(
         return Ok(());
     }
 
+    let section = role.section();
     if let Some(directory) = config.directory().map(Path::to_owned) {
-        let path = directory.display();
         if let KeystoreConfig::EncryptedFs(fs) = &config {
             EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher)
                 .map_err(|error| NodeError::OpenStore(error.to_string()))?;
         }
 
-        if !directory.exists() && section == MIGRATE_FROM {
-            // A missing source directory is an error, because the server doesn't create it for a
-            // migration. `open_existing` fails with the message that a start would show.
-            return open::open_existing(config)
-                .await
-                .map(drop)
-                .map_err(|error| NodeError::OpenStore(format!("{section}: {error}")));
-        }
-
         if !directory.exists() {
-            check_created_directory(&directory).map_err(|error| {
-                let reason = os_error::reason(&error);
-                NodeError::OpenStore(format!(
-                    "{section}: failed to create directory '{path}': {reason}"
-                ))
-            })?;
-            findings.warnings.push(format!(
-                "{section}: directory '{path}' does not exist; the server would create an empty \
-                 one"
-            ));
-            return Ok(());
+            return match role {
+                KeystoreRole::Main(_) => check_missing_directory(section, &directory, findings),
+                // The server doesn't create the source of a migration. Try to open it only to get
+                // the error message that a start would show.
+                KeystoreRole::MigrationSource => open::open_existing(config)
+                    .await
+                    .map(drop)
+                    .map_err(|error| NodeError::OpenStore(format!("{section}: {error}"))),
+            };
         }
-
-        if let Some(warning) = unreadable_keys_warning(&directory) {
-            findings.warnings.push(format!("{section}: {warning}"));
-        }
-        if check_directory(&directory).is_err() {
-            findings.warnings.push(format!(
-                "{section}: this user cannot write to directory '{path}'; keys cannot be created \
-                 or deleted"
-            ));
-        }
+        check_existing_directory(section, &directory, findings);
     }
 
     let store = open::open(config).await?;
     open_stores.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
-    if let Some(creation_settings) = creation_settings {
+
+    // The secrets of AWS KMS clients are derived from one key in the keystore. Warn if an ordinary
+    // client has created that key, and so may know those secrets.
+    if let KeystoreRole::Main(creation_settings) = role {
         let warning = clients_key_warning(&*store, creation_settings).await;
         findings.warnings.extend(warning);
     }
 
     Ok(())
+}
+
+/// Checks that the server could create the missing keystore `directory`, and warns that it would.
+fn check_missing_directory(
+    section: &str,
+    directory: &Path,
+    findings: &mut Findings,
+) -> Result<(), NodeError> {
+    let path = directory.display();
+    check_created_directory(directory).map_err(|error| {
+        let reason = os_error::reason(&error);
+        NodeError::OpenStore(format!(
+            "{section}: failed to create directory '{path}': {reason}"
+        ))
+    })?;
+
+    findings.warnings.push(format!(
+        "{section}: directory '{path}' does not exist; the server would create an empty one"
+    ));
+    Ok(())
+}
+
+/// Warns if this user can't read the keys in the keystore `directory`, or can't write to it.
+fn check_existing_directory(section: &str, directory: &Path, findings: &mut Findings) {
+    if let Some(warning) = unreadable_keys_warning(directory) {
+        findings.warnings.push(format!("{section}: {warning}"));
+    }
+    if check_directory(directory).is_err() {
+        let path = directory.display();
+        findings.warnings.push(format!(
+            "{section}: this user cannot write to directory '{path}'; keys cannot be created or \
+             deleted"
+        ));
+    }
 }
 
 async fn check_keystore_access(

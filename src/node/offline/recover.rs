@@ -1,4 +1,4 @@
-//! `kes cluster recover`: inspects a stopped node, or makes it the only voter of its cluster.
+//! `kes cluster recover`: inspects a stopped node, or makes it the only member of its cluster.
 //!
 //! Every mode copies the data directory, and recovers the copy. The modes differ in their safety
 //! checks, and in what happens to the copy afterwards, see [`CopyOutcome`].
@@ -26,7 +26,7 @@ use keswick_storage::{DataDirCopy, NodeId, OpenError, PreparedTakeover, Storage}
 
 use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
-use crate::secrets::root_keys::ConfiguredRootKeys;
+use crate::secrets::root_keys::{ConfiguredRootKeys, RequiredKeys};
 use crate::secrets::unseal::UnwrapRetry;
 
 /// What to do with a stopped node.
@@ -40,14 +40,15 @@ pub enum RecoveryMode {
     SingleNode,
     /// Make the node the only member, even if other members respond.
     ForceSingleNode,
-    /// Prepare the node to become the only voter at its next start, and to keep the other members
-    /// of its site. Unless `force` is set, fails if the other site responds or a member of this
-    /// site may have newer data. A node with a damaged database can't start as it is, so it takes
-    /// over at once.
+    /// Prepare the node to continue the cluster with its own site at its next start. The other
+    /// members of the site stay in the cluster, but don't vote until the node promotes them.
+    ///
+    /// A node with a damaged database can't start as it is, so it takes over at once.
     Takeover {
         /// IDs of the other members of the node's site.
         site: BTreeSet<NodeId>,
-        /// Whether `--force` was given.
+        /// Whether to take over even if the other site responds, or a member of this site may have
+        /// newer data.
         force: bool,
         /// Whether to stop after the checks.
         is_dry_run: bool,
@@ -160,32 +161,11 @@ pub async fn recover(
         cluster.ok_or_else(no_cluster_error)?.into_recovery_parts();
     let data_directory = data.map_or(data_directory, Path::to_owned);
 
-    // This command can't receive key shares, so a root key that needs them causes an error.
-    let no_key_shares = KeyShareCollector::default();
-    let keyring = root_keys
-        .keyring(
-            None,
-            ConfiguredRootKeys::REQUIRE_ALL,
-            &no_key_shares,
-            UnwrapRetry::Once,
-        )
-        .await?;
+    let keyring = open_keyring(&root_keys).await?;
     let seeds = join_secrets.authority_seeds(&keyring);
 
     let is_read_only = recovery.is_read_only();
-    let (copy, file_damage) = blocking(move || {
-        let result = if is_read_only {
-            DataDirCopy::create_for_reading(&data_directory)
-        } else {
-            DataDirCopy::create(&data_directory).map(|copy| (copy, None))
-        };
-        result.map_err(recovery_error)
-    })
-    .await?;
-    let mut damage = file_damage
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>();
+    let (copy, mut damage) = blocking(move || copy_data(&data_directory, is_read_only)).await?;
 
     // The safety checks use this to ask the other members whether they are still running.
     let access = MemberAccess {
@@ -193,8 +173,14 @@ pub async fn recover(
         settings: &settings,
         connector: None,
     };
-    // Keep an error for later, because the copy must be discarded first.
-    let mut recovery_result = recover_copy(&copy, &recovery, &access, &mut damage).await;
+    let mut recovered = match recover_copy(&copy, &recovery, &access, &mut damage).await {
+        Ok(recovered) => recovered,
+        Err(error) => {
+            // Ignore a failure to remove the copy: the error of the recovery matters more.
+            let _ = blocking(move || CopyOutcome::Discard.apply(copy)).await;
+            return Err(error);
+        }
+    };
 
     // If the database is damaged, point to a second one that may be intact.
     if let Some(other_database) = copy.renewal_database()
@@ -205,29 +191,54 @@ pub async fn recover(
     let written = copy.original_modified_time().map(Timestamp::from);
 
     let is_repeated = recovery == RecoveryMode::SingleNode
-        && recovery_result
-            .as_ref()
-            .is_ok_and(|recovered| is_earlier_recovery_intact(recovered, &copy, &damage));
-    let outcome = match &mut recovery_result {
-        Ok(recovered) if !is_read_only && !is_repeated => match recovered.takeover.take() {
-            Some(takeover) => CopyOutcome::PrepareTakeover(takeover),
-            None => CopyOutcome::ReplaceOriginal,
-        },
-        _ => CopyOutcome::Discard,
+        && is_earlier_recovery_intact(&recovered, &copy, &damage);
+    let outcome = if is_read_only || is_repeated {
+        CopyOutcome::Discard
+    } else if let Some(takeover) = recovered.takeover.take() {
+        CopyOutcome::PrepareTakeover(takeover)
+    } else {
+        CopyOutcome::ReplaceOriginal
     };
-    let replaced_database = blocking(move || outcome.apply(copy)).await;
+    let replaced = blocking(move || outcome.apply(copy)).await?;
 
-    let recovered = recovery_result?;
     Ok(RecoveryPreview {
         id: recovered.id,
         former_cluster: recovered.former_cluster,
         state: recovered.state,
         written,
-        replaced: replaced_database?,
+        replaced,
         is_repeated,
         damage,
         keyring,
     })
+}
+
+/// Opens all configured root keys. This command can't receive key shares, so a root key that needs
+/// them causes an error.
+async fn open_keyring(root_keys: &ConfiguredRootKeys) -> Result<Keyring, NodeError> {
+    let no_key_shares = KeyShareCollector::default();
+    root_keys
+        .keyring(
+            /* in_memory */ None,
+            RequiredKeys::All,
+            &no_key_shares,
+            UnwrapRetry::Once,
+        )
+        .await
+}
+
+/// Copies the data directory. Also returns descriptions of the damage that was found. Blocks.
+fn copy_data(
+    directory: &Path,
+    is_read_only: bool,
+) -> Result<(DataDirCopy, Vec<String>), NodeError> {
+    if is_read_only {
+        let (copy, damage) = DataDirCopy::create_for_reading(directory).map_err(recovery_error)?;
+        Ok((copy, damage.iter().map(ToString::to_string).collect()))
+    } else {
+        let copy = DataDirCopy::create(directory).map_err(recovery_error)?;
+        Ok((copy, Vec::new()))
+    }
 }
 
 /// The result of recovering the copy of a data directory.

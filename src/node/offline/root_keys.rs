@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use keswick_config::{self as config, KeySource};
-use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
+use keswick_crypto::at_rest::{RootKey, RootKeyId, ShareSetMetadata, WrappedRootKey};
 
 use crate::error::NodeError;
 use crate::secrets::protection::{KeyProtection, service_list};
@@ -118,8 +118,8 @@ impl RootKeySettings {
     }
 
     /// Wraps a key with the services in `chosen`, or with all if that is empty. The key keeps its
-    /// shares, unless it gets `new_shares`. Also returns warnings, such as about a service or key
-    /// shares that open the node's root key now, but can't open the result.
+    /// shares, unless it gets `new_shares`. Also returns warnings, mainly if the result can be
+    /// opened in fewer ways than the node's current key.
     ///
     /// # Errors
     ///
@@ -139,59 +139,63 @@ impl RootKeySettings {
             Vec::new()
         });
 
-        // The node's file comes first, because `protection` may come from an old copy of that file,
-        // whose shares have been replaced since.
-        let lines_of_key = installed_keys
+        // Prefer the shares in the node's file. `protection` may come from an old copy of that
+        // file, whose shares have been replaced since.
+        let protections_of_key = installed_keys
             .iter()
-            .filter(|line| line.id() == id)
+            .filter(|known| known.id() == id)
             .chain([protection])
             .collect::<Vec<_>>();
-        let former_shares = lines_of_key.iter().find_map(|line| line.shares());
+        let former_shares = protections_of_key.iter().find_map(|known| known.shares());
 
         let mut wrapped = self.services.wrap(key, chosen).await?;
         if let Some(shares) = new_shares.or(former_shares) {
             wrapped = wrapped.with_shares(shares.clone());
         }
 
-        // Warn of services that had wrapped the key or are configured, but are not in the result.
-        let configured = self.services.names();
-        let mut omitted_services = lines_of_key
-            .iter()
-            .flat_map(|line| line.services())
-            .collect::<BTreeSet<_>>();
-        omitted_services.extend(configured.iter().map(String::as_str));
-        omitted_services.retain(|name| wrapped.ciphertext_for(name).is_none());
-        warnings.extend(service_list(omitted_services).map(|services| {
-            format!("the result leaves out {services}, which cannot open root key {id} from it")
-        }));
-
+        warnings.extend(self.omitted_services_warning(&protections_of_key, &wrapped));
         if new_shares.is_some() && former_shares.is_some() {
             warnings.push(format!(
                 "nodes with the new file reject the former shares of root key {id}, but their \
                  holders can still combine them"
             ));
         }
+        warnings.extend(lost_shares_warning(&installed_keys, &wrapped));
+        warnings.extend(self.cycle_warnings(&installed_keys, id));
+        Ok((wrapped, warnings))
+    }
 
-        if let Some(current) = installed_keys.first()
-            && current.shares().is_some()
-            && wrapped.shares().is_none()
-        {
-            warnings.push(format!(
-                "the node's root key {} has key shares, but root key {id} has none; to keep that \
-                 way to start a node, use 'kes cluster root-key split --config'",
-                current.id()
-            ));
-        }
+    /// Returns a warning if `wrapped` lacks services that are configured, or that are among the
+    /// key's `former_protections`.
+    fn omitted_services_warning(
+        &self,
+        former_protections: &[&KeyProtection],
+        wrapped: &WrappedRootKey,
+    ) -> Option<String> {
+        let configured = self.services.names();
+        let mut omitted = former_protections
+            .iter()
+            .flat_map(|protection| protection.services())
+            .collect::<BTreeSet<_>>();
+        omitted.extend(configured.iter().map(String::as_str));
+        omitted.retain(|name| wrapped.ciphertext_for(name).is_none());
 
-        // Warn of a service that itself needs one of these root keys to start. After a power
-        // failure, the service and this cluster would wait for each other.
+        let services = service_list(omitted)?;
+        let id = wrapped.id();
+        Some(format!(
+            "the result leaves out {services}, which cannot open root key {id} from it"
+        ))
+    }
+
+    /// Warns of each service that itself needs an installed root key or the key `id` to start.
+    /// After a power failure, the service and this cluster would wait for each other.
+    fn cycle_warnings(&self, installed_keys: &[KeyProtection], id: RootKeyId) -> Vec<String> {
         let own_key_ids = installed_keys
             .iter()
             .map(KeyProtection::id)
             .chain([id])
             .collect::<Vec<_>>();
-        warnings.extend(self.services.cycle_warnings(&own_key_ids));
-        Ok((wrapped, warnings))
+        self.services.cycle_warnings(&own_key_ids)
     }
 
     /// Returns the node's root keys. A new cluster has none yet.
@@ -204,4 +208,21 @@ impl RootKeySettings {
             _ => Ok(Vec::new()),
         }
     }
+}
+
+/// Returns a warning if the node's first root key has key shares, but `wrapped` has none.
+fn lost_shares_warning(
+    installed_keys: &[KeyProtection],
+    wrapped: &WrappedRootKey,
+) -> Option<String> {
+    let current = installed_keys.first()?;
+    let loses_shares = current.shares().is_some() && wrapped.shares().is_none();
+    loses_shares.then(|| {
+        format!(
+            "the node's root key {} has key shares, but root key {} has none; to keep that way to \
+             start a node, use 'kes cluster root-key split --config'",
+            current.id(),
+            wrapped.id()
+        )
+    })
 }

@@ -83,12 +83,12 @@ impl CommonParts {
         listener: &TcpListener,
         tls: &Published<TlsState>,
         policies: &PolicySet,
-        cause: BlockedStartup,
+        status: BlockedStartup,
         exit_guard: ActorExitGuard,
     ) -> Result<StartedKeystore, NodeError> {
         let context = |authorizer, cache, draining| self.context(authorizer, cache, draining);
         let server =
-            StartupServer::start(listener, tls.clone(), policies, cause, exit_guard, context)?;
+            StartupServer::start(listener, tls.clone(), policies, status, exit_guard, context)?;
 
         let started = keystore_start.await?;
         server.stop().await;
@@ -137,7 +137,7 @@ struct StartupWait {
     /// Last error of an unavailable keystore.
     problem: Published<Option<String>>,
     /// Notified each time that the keystore is found to be unavailable.
-    is_waiting: Notify,
+    unavailable_signal: Notify,
 }
 
 impl StartupWait {
@@ -145,12 +145,13 @@ impl StartupWait {
         Self {
             share_collector: KeyShareCollector::default(),
             problem: Published::new(None),
-            is_waiting: Notify::new(),
+            unavailable_signal: Notify::new(),
         }
     }
 
-    /// Returns the source from which the startup server learns why `keystore` is not ready.
-    fn cause(&self, keystore: &PreparedKeystore) -> BlockedStartup {
+    /// Returns a live view of the start of `keystore`. If the start is blocked later, the temporary
+    /// server reads the reason from this view.
+    fn status_view(&self, keystore: &PreparedKeystore) -> BlockedStartup {
         match keystore.store.standalone_keystore() {
             Some(store) => BlockedStartup::Keystore(Arc::new(ConnectingKeyStore::new(
                 Arc::clone(store),
@@ -162,7 +163,7 @@ impl StartupWait {
 
     fn record(&self, error: &NodeError) {
         self.problem.publish(Some(error.to_string()));
-        self.is_waiting.notify_one();
+        self.unavailable_signal.notify_one();
     }
 
     /// Returns the result of `keystore_start`, or `None` as soon as the start is blocked. The
@@ -171,7 +172,7 @@ impl StartupWait {
         tokio::select! {
             started = keystore_start => Some(started),
             () = self.share_collector.until_startup_is_blocked() => None,
-            () = self.is_waiting.notified() => None,
+            () = self.unavailable_signal.notified() => None,
         }
     }
 }
@@ -220,15 +221,17 @@ impl Node {
         let (death_sender, deaths) = watch::channel(None);
         let new_exit_guard = move |actor| reporting_exit_guard(actor, &death_sender);
 
-        // Start the keystore or cluster, and wait until it is ready or blocked.
+        // Start the keystore or cluster, and wait until it is ready or blocked. If it is blocked,
+        // `ready_keystore` is `None`, and `keystore_start` is resumed below, once the parts exist
+        // that the temporary server needs.
         let migration = CurrentMigration::none();
         let data_directory = prepared.keystore.store.data_directory();
         let startup_wait = StartupWait::new();
-        let blocked_cause = startup_wait.cause(&prepared.keystore);
+        let startup_status = startup_wait.status_view(&prepared.keystore);
         let mut keystore_start = Box::pin(prepared.keystore.start(
             &migration,
             &prepared.predefined_keys,
-            &prepared.creator,
+            &prepared.key_creation,
             startup_wait.share_collector.clone(),
             new_exit_guard.clone(),
             |error: &NodeError| startup_wait.record(error),
@@ -258,16 +261,20 @@ impl Node {
             pulses: pulse::start(),
             summary: Published::new(prepared.summary),
         };
-        // The keystore may already have created predefined keys. Write the records that have waited
-        // for the audit log, and all later ones.
-        prepared.creator.recorder.connect(common.audit.audit_log());
+        // The keystore may already have created predefined keys, whose audit records are buffered
+        // in `recorder`. Connect it to the audit log, which writes those records and all later
+        // ones.
+        prepared
+            .key_creation
+            .recorder
+            .connect(common.audit.audit_log());
 
         // If the keystore is blocked, continue to wait for it.
         let tls = Published::new(prepared.tls);
         let StartedKeystore {
             store,
             cluster,
-            has_predefined_keys,
+            has_created_predefined_keys,
         } = match ready_keystore {
             Some(keystore) => keystore,
             None => {
@@ -277,7 +284,7 @@ impl Node {
                         &listener,
                         &tls,
                         &prepared.policies,
-                        blocked_cause,
+                        startup_status,
                         new_exit_guard("ingress"),
                     )
                     .await?
@@ -295,9 +302,9 @@ impl Node {
             attach_cluster(cluster.as_ref(), &authz, &authorizer, &new_exit_guard).await?;
 
         warn_of_unreadable_keys(&*store);
-        let pending_keys = (!has_predefined_keys).then(|| prepared.predefined_keys.clone());
+        let pending_keys = (!has_created_predefined_keys).then(|| prepared.predefined_keys.clone());
         let (gateway, gateway_actor) =
-            start_gateway(store, pending_keys, &prepared.creator, &new_exit_guard);
+            start_gateway(store, pending_keys, &prepared.key_creation, &new_exit_guard);
 
         let cache = create_cache(
             gateway.clone(),
@@ -324,10 +331,7 @@ impl Node {
             cluster: cluster.as_ref().map(RunningCluster::admin),
             share_collector: cluster.is_some().then_some(startup_wait.share_collector),
             policies: policy_admin,
-            restarts: restarts
-                .as_ref()
-                .map(|record| record.history.clone())
-                .unwrap_or_default(),
+            restarts: restart_history(restarts.as_ref()),
             ..common.context(authorizer, cache.clone(), drain_receiver)
         });
 
@@ -401,6 +405,13 @@ async fn attach_cluster(
     Ok((Some(restarts), Some(policy_admin)))
 }
 
+/// Returns the history of restarts, which is empty for a server without a data directory.
+fn restart_history(record: Option<&RestartRecord>) -> RestartHistory {
+    record
+        .map(|record| record.history.clone())
+        .unwrap_or_default()
+}
+
 /// Searches a keystore directory in the background for key files that this user can't read.
 fn warn_of_unreadable_keys(store: &dyn KeyStore) {
     if let Some(directory) = store.files().map(|files| files.path().to_owned()) {
@@ -446,12 +457,12 @@ fn monitor_resources(
 fn start_gateway(
     store: Arc<dyn KeyStore>,
     pending_keys: Option<Vec<String>>,
-    creator: &KeyCreationSettings,
+    key_creation: &KeyCreationSettings,
     new_exit_guard: impl Fn(&'static str) -> ActorExitGuard,
 ) -> (KeystoreHandle, Addr<GatewayActor>) {
     let gateway = KeystoreHandle::new(store, Handle::current());
     if let Some(names) = pending_keys {
-        gateway.create_keys_when_possible(&gateway.store(), names, creator.clone());
+        gateway.create_keys_when_possible(&gateway.store(), names, key_creation.clone());
     }
 
     let actor = GatewayActor::new(gateway.clone(), new_exit_guard("gateway")).start();

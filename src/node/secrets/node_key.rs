@@ -1,7 +1,8 @@
 //! Lets a restarted node fetch its root keys from other members instead of waiting for key shares.
 //!
 //! A node is *sealed* until it has its root keys, which encrypt the stored keys. Operators can
-//! unseal it by entering enough *key shares*, from which a root key is rebuilt.
+//! unseal it by entering enough *key shares*, from which a root key is rebuilt. A
+//! [`KeyShareCollector`] gathers the shares and the root keys that the node is waiting for.
 //!
 //! The first line of the file `node.key` in the data directory is the node's own key pair. Each
 //! further line describes a root key that the node has had: its ID, a proof (*mark*) that ties the
@@ -146,7 +147,7 @@ pub(crate) async fn request_root_keys(
     key_file: NodeKeyFile,
     node: NodeId,
     peers: &SealedNodePeerClient,
-    holders: &KeyShareCollector,
+    collector: &KeyShareCollector,
     listener: TcpListener,
 ) -> Infallible {
     let transport_keys: Vec<_> = key_file
@@ -158,26 +159,26 @@ pub(crate) async fn request_root_keys(
         let (_, transport_key) = transport_keys.iter().find(|(key_id, _)| *key_id == id)?;
         Some(transport_key.clone())
     };
-    let share_handler = key_share_handler(holders.clone(), transport_key_of);
+    let share_handler = key_share_handler(collector.clone(), transport_key_of);
 
     tokio::select! {
         never = peers.serve_key_shares(listener, share_handler) => never,
-        never = poll_members_for_root_keys(&key_file, node, peers, holders) => never,
+        never = poll_members_for_root_keys(&key_file, node, peers, collector) => never,
     }
 }
 
 /// Returns a handler that sends locally entered key shares to sealed members. `transport_key_of`
 /// looks up the secret that encrypts a root key's shares in transit.
 pub(crate) fn key_share_handler(
-    holders: KeyShareCollector,
+    collector: KeyShareCollector,
     transport_key_of: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,
 ) -> KeyShareRequestHandler {
     // Members ask repeatedly. Log a request only if the member has not asked for a while, or if the
     // number of shares has changed.
     let last_requests = Mutex::new(BTreeMap::new());
     Arc::new(move |member, id| {
-        let shares = holders.shares(id);
-        let sealed = transport_key_of(id)?.seal(&shares)?;
+        let shares = collector.shares(id);
+        let encrypted_shares = transport_key_of(id)?.seal(&shares)?;
 
         let name = &member.name;
         let address = &member.cluster_address;
@@ -188,26 +189,26 @@ pub(crate) fn key_share_handler(
             tracing::info!("gave {count} shares of root key {id} to member '{name}' ({address})");
         }
 
-        Some(sealed)
+        Some(encrypted_shares)
     })
 }
 
-/// Requests each root key that `holders` lacks, and its key shares, from the other members, and
-/// passes what arrives to `holders`. Repeats with growing pauses, and never returns.
+/// Requests each root key that `collector` is waiting for, and its key shares, from the other
+/// members. Passes what arrives to `collector`. Repeats with growing pauses, and never returns.
 async fn poll_members_for_root_keys(
     key_file: &NodeKeyFile,
     node: NodeId,
     peers: &SealedNodePeerClient,
-    holders: &KeyShareCollector,
+    collector: &KeyShareCollector,
 ) -> Infallible {
     let mut pause = UNSEAL_PAUSE_MIN;
     loop {
         let mut received = Vec::new();
-        for id in holders.missing() {
+        for id in collector.missing() {
             let Some(entry) = key_file.root_keys.iter().find(|entry| entry.id == id) else {
                 continue;
             };
-            collect_shares(entry, peers, holders).await;
+            collect_shares(entry, peers, collector).await;
 
             let request = RootKeyRequest {
                 root_key: id,
@@ -226,9 +227,11 @@ async fn poll_members_for_root_keys(
             }
         }
 
-        // Deliver the root keys only after all have been requested. The waiting start resumes at
-        // the first key, and then expects the others to be available too.
-        received.iter().for_each(|key| holders.mark_available(key));
+        // Deliver the root keys only after all have been requested. The node's startup continues as
+        // soon as one key is delivered, and then expects the others to be available too.
+        for key in &received {
+            collector.mark_available(key);
+        }
 
         tokio::time::sleep(pause).await;
         pause = next_pause(pause, PAUSE_MAX);
@@ -239,7 +242,7 @@ async fn poll_members_for_root_keys(
 async fn collect_shares(
     entry: &RootKeyEntry,
     peers: &SealedNodePeerClient,
-    holders: &KeyShareCollector,
+    collector: &KeyShareCollector,
 ) {
     let id = entry.id;
     let Some(transport_key) = &entry.transport_key else {
@@ -252,7 +255,7 @@ async fn collect_shares(
             let number = share.number();
             // Ignore a rejected share: the other member may have a different set of shares
             // configured.
-            if let Ok(progress) = holders.add_share(share)
+            if let Ok(progress) = collector.add_share(share)
                 && !progress.is_repeated
             {
                 tracing::info!(

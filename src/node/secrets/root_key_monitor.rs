@@ -4,6 +4,9 @@
 //! Two checks run side by side. One rereads the file, to find root keys that the cluster uses but
 //! the file lacks. The other tests the *unseal services*: external services that have encrypted
 //! (*wrapped*) a root key, and must decrypt it at each start.
+//!
+//! A [`KeyProtection`] describes one *line* of the root key file: the ID of a root key, and the
+//! ways to open it. A key can have several lines.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -36,15 +39,22 @@ const UNSEAL_TEST_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(60);
 pub(crate) struct RootKeySource {
     /// File with the root keys. `None` if they are in the configuration itself.
     pub(super) file: Option<PathBuf>,
-    /// The root keys at the start or at the last reload.
-    pub(super) keys: Vec<KeyProtection>,
+    /// The lines that were read at the start or at the last reload.
+    pub(super) lines: Vec<KeyProtection>,
     pub(super) services: UnsealServices,
+}
+
+/// The result of reading the root key file.
+struct FileReading<'a> {
+    path: &'a Path,
+    /// The lines of the file, or the reason why it is unreadable or invalid.
+    lines: Result<Vec<KeyProtection>, String>,
 }
 
 impl RootKeySource {
     /// Reads the root key file again. Returns `None` if none is configured, if it is a pipe, whose
     /// read could block forever, or if the runtime shuts down.
-    async fn read_file(&self) -> Option<(&Path, Result<Vec<KeyProtection>, String>)> {
+    async fn read_file(&self) -> Option<FileReading<'_>> {
         let path = self.file.as_deref()?;
         let source = KeySource::root_keys_from_file(path);
         let is_pipe = |path: &Path| {
@@ -57,24 +67,26 @@ impl RootKeySource {
             }
             Some(read_protections(&source))
         };
-        let keys = task::spawn_blocking(read_unless_pipe).await.ok()??;
+        let Ok(Some(result)) = task::spawn_blocking(read_unless_pipe).await else {
+            return None;
+        };
 
         // Remove the path from the message, because the caller gets it separately.
-        let keys = keys.map_err(|error| match error {
+        let lines = result.map_err(|error| match error {
             NodeError::Config(ConfigError::Cluster { problem, .. }) => {
                 let prefix = format!("{}: ", path.display());
                 problem.strip_prefix(&prefix).unwrap_or(&problem).to_owned()
             }
             error => error.to_string(),
         });
-        Some((path, keys))
+        Some(FileReading { path, lines })
     }
 }
 
 /// What the last test of the unseal services has covered, and when to repeat it.
 struct LastTest {
     source: Arc<RootKeySource>,
-    keys: Vec<KeyProtection>,
+    lines: Vec<KeyProtection>,
     repeat_at: Instant,
 }
 
@@ -83,9 +95,9 @@ pub(crate) struct RootKeyMonitor {
     pub(crate) raft: RaftHandle,
     pub(crate) source: Published<RootKeySource>,
     /// Has the root keys that this node has loaded.
-    pub(crate) seals: Arc<RecordSealer>,
+    pub(crate) sealer: Arc<RecordSealer>,
     /// Receives the key shares that operators enter with `kes cluster unseal`.
-    pub(crate) shares: KeyShareCollector,
+    pub(crate) share_collector: KeyShareCollector,
     pub(crate) results: Arc<RootKeyAvailability>,
 }
 
@@ -101,20 +113,20 @@ impl RootKeyMonitor {
         loop {
             sleep(ROOT_KEY_CHECK_INTERVAL).await;
             let source = self.source.load_full();
-            let Some((path, content)) = source.read_file().await else {
+            let Some(FileReading { path, lines }) = source.read_file().await else {
                 continue;
             };
 
-            // If a reload has replaced the source during the read, the content may be outdated, and
+            // If a reload has replaced the source during the read, the lines may be outdated, and
             // must not change which shares are accepted.
-            if let Ok(lines) = &content
+            if let Ok(lines) = &lines
                 && Arc::ptr_eq(&source, &self.source.load_full())
             {
                 self.accept_only_shares_of(lines);
             }
 
             let place = path.display().to_string();
-            let stored_ids = content.map(|lines| ids(&lines));
+            let stored_ids = lines.map(|lines| ids(&lines));
             self.raft
                 .local()
                 .with_state(|state| self.results.record_stored_keys(state, &place, &stored_ids));
@@ -125,16 +137,16 @@ impl RootKeyMonitor {
     /// Holders of key shares can run `kes cluster unseal` on a running node, to practise and to
     /// check their share.
     fn accept_only_shares_of(&self, lines: &[KeyProtection]) {
-        for key in self.seals.keyring().keys() {
+        for key in self.sealer.keyring().keys() {
             let lines_of_key = lines.iter().filter(|line| line.id() == key.id());
             // If a key has several lines with key shares, a start accepts only the last set.
             match lines_of_key.rev().find_map(KeyProtection::shares) {
                 Some(set) => {
-                    self.shares.accept_shares_of(key.id(), set);
+                    self.share_collector.accept_shares_of(key.id(), set);
                     // The node has this key already, so it doesn't wait for the shares.
-                    self.shares.mark_available(key);
+                    self.share_collector.mark_available(key);
                 }
-                None => self.shares.retain(|id| id != key.id()),
+                None => self.share_collector.retain(|id| id != key.id()),
             }
         }
     }
@@ -144,23 +156,23 @@ impl RootKeyMonitor {
         let mut last_test = None::<LastTest>;
         loop {
             let source = self.source.load_full();
-            // Without a readable file, test the keys of the start or of the last reload.
-            let keys = source
+            // Without a readable file, test the lines of the start or of the last reload.
+            let lines = source
                 .read_file()
                 .await
-                .and_then(|(_, keys)| keys.ok())
-                .unwrap_or_else(|| source.keys.clone());
+                .and_then(|reading| reading.lines.ok())
+                .unwrap_or_else(|| source.lines.clone());
 
             let is_due = last_test.as_ref().is_none_or(|last| {
                 !Arc::ptr_eq(&last.source, &source)
-                    || last.keys != keys
+                    || last.lines != lines
                     || Instant::now() >= last.repeat_at
             });
             if is_due {
-                let pause = self.test(&source.services, &keys).await;
+                let pause = self.test_services(&source.services, &lines).await;
                 last_test = Some(LastTest {
                     source,
-                    keys,
+                    lines,
                     repeat_at: Instant::now() + pause,
                 });
             }
@@ -169,29 +181,30 @@ impl RootKeyMonitor {
         }
     }
 
-    /// Lets each service unwrap the `keys`, logs warnings and records the results. Returns the time
-    /// until the next test.
-    async fn test(&self, services: &UnsealServices, keys: &[KeyProtection]) -> Duration {
+    /// Lets each service unwrap the keys in `lines`, logs warnings and records the results. Returns
+    /// the time until the next test.
+    async fn test_services(&self, services: &UnsealServices, lines: &[KeyProtection]) -> Duration {
         let mut can_start = true;
         let mut problems = Vec::new();
         // A service can itself be a Keswick cluster, which needs its own root keys to start.
         let mut required = BTreeSet::new();
-        for wrapped in keys.iter().filter_map(KeyProtection::wrapped) {
+        for wrapped in lines.iter().filter_map(KeyProtection::wrapped) {
             let (can_open, key_problems) = services.test(wrapped).await;
             can_start &= can_open;
             problems.extend(key_problems);
             required.extend(services.required_root_keys(wrapped));
         }
 
-        let own_ids = ids(keys);
+        let own_ids = ids(lines);
         for warning in services.cycle_warnings(&own_ids) {
             tracing::warn!("{warning}");
         }
 
-        // Warn only if there is a single key. With several keys, the operator may be in the middle
-        // of replacing a service.
-        if let [key] = keys
-            && let Some(problem) = key.unable_services(&services.names())
+        // Warn of a configured service that has not wrapped the key, and so can't unwrap it. Skip
+        // that if there are several lines, because the operator may be in the middle of replacing a
+        // service.
+        if let [line] = lines
+            && let Some(problem) = line.unable_services(&services.names())
         {
             tracing::warn!("{problem}; {WRAP_OR_REMOVE_SERVICE}");
         }
@@ -211,6 +224,6 @@ impl RootKeyMonitor {
     }
 }
 
-fn ids(keys: &[KeyProtection]) -> Vec<RootKeyId> {
-    keys.iter().map(KeyProtection::id).collect()
+fn ids(lines: &[KeyProtection]) -> Vec<RootKeyId> {
+    lines.iter().map(KeyProtection::id).collect()
 }

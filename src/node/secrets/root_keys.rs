@@ -19,6 +19,17 @@ use super::root_key_monitor::RootKeySource;
 use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
 use crate::error::NodeError;
 
+/// The root keys that must be opened. Any other key that can't be opened is left out of the keyring
+/// with a warning.
+#[derive(Clone, Copy)]
+pub(crate) enum RequiredKeys<'a> {
+    /// Every configured key.
+    All,
+    /// The first configured key, and the keys with these IDs. The first key is always required,
+    /// because the other nodes may already authenticate with it.
+    FirstAnd(&'a [RootKeyId]),
+}
+
 /// The root keys in configuration order, not yet unwrapped.
 pub(crate) struct ConfiguredRootKeys {
     keys: Vec<RootKeyLine>,
@@ -50,18 +61,13 @@ impl ConfiguredRootKeys {
         self.services.config_file = Some(file);
     }
 
-    /// Value for the parameter `used` of [`Self::keyring`] that makes every key a required one.
-    pub(crate) const REQUIRE_ALL: &[RootKeyId] = &[];
-
     /// Builds the keyring, unwrapping root keys as needed.
     ///
     /// Keys that are already in memory (`in_memory`, which is `None` at startup) or were rebuilt
-    /// from key shares need no unwrapping. The first key is required, as are the keys that the
-    /// cluster uses (`used`). If `used` is empty, all keys are required. Any other key that can't
-    /// be opened is left out with a warning.
+    /// from key shares need no unwrapping.
     ///
-    /// `holders` collects the key shares that operators enter. This function makes it accept the
-    /// shares of the configured keys, and notifies it of the keys that are open already.
+    /// `share_collector` receives the key shares that operators enter. This function makes it
+    /// accept the shares of the configured keys, and notifies it of the keys that are open already.
     ///
     /// # Errors
     ///
@@ -69,8 +75,8 @@ impl ConfiguredRootKeys {
     pub(crate) async fn keyring(
         &self,
         in_memory: Option<&Keyring>,
-        used: &[RootKeyId],
-        holders: &KeyShareCollector,
+        required: RequiredKeys<'_>,
+        share_collector: &KeyShareCollector,
         retry_policy: UnwrapRetry,
     ) -> Result<Keyring, NodeError> {
         let configured_ids = self.ids();
@@ -78,7 +84,7 @@ impl ConfiguredRootKeys {
 
         // Register all keys first, so that their shares can be entered in any order.
         for (wrapped, shares) in self.with_shares() {
-            holders.accept_shares_of(wrapped.id(), shares);
+            share_collector.accept_shares_of(wrapped.id(), shares);
         }
 
         let mut keys: Vec<RootKey> = Vec::new();
@@ -87,22 +93,25 @@ impl ConfiguredRootKeys {
                 RootKeyLine::Plain(key) => keys.push(key.clone()),
                 RootKeyLine::Wrapped(wrapped) => {
                     if let Some(key) = loaded_keys.iter().find(|key| key.id() == wrapped.id()) {
-                        holders.mark_available(key);
+                        share_collector.mark_available(key);
                         keys.push(key.clone());
                         continue;
                     }
 
-                    // The first key is always needed, because the other nodes may already
-                    // authenticate with it.
-                    let is_needed =
-                        position == 0 || used.is_empty() || used.contains(&wrapped.id());
+                    let is_needed = match required {
+                        RequiredKeys::All => true,
+                        RequiredKeys::FirstAnd(ids) => position == 0 || ids.contains(&wrapped.id()),
+                    };
                     let retry_policy = if is_needed {
                         retry_policy
                     } else {
                         UnwrapRetry::Once
                     };
 
-                    match self.open_wrapped(wrapped, holders, retry_policy).await {
+                    match self
+                        .open_wrapped(wrapped, share_collector, retry_policy)
+                        .await
+                    {
                         Ok(key) => keys.push(key),
                         Err(error) if is_needed => return Err(error),
                         Err(NodeError::SharesNeeded(problem)) => tracing::warn!(
@@ -143,17 +152,20 @@ impl ConfiguredRootKeys {
     async fn open_wrapped(
         &self,
         wrapped: &WrappedRootKey,
-        holders: &KeyShareCollector,
+        share_collector: &KeyShareCollector,
         retry_policy: UnwrapRetry,
     ) -> Result<RootKey, NodeError> {
         if let Some(shares) = wrapped.shares() {
-            return self.unlock(wrapped, shares, holders, retry_policy).await;
+            return self
+                .unlock(wrapped, shares, share_collector, retry_policy)
+                .await;
         }
 
         match retry_policy {
             UnwrapRetry::Once => self.services.unwrap(wrapped).await,
             UnwrapRetry::UntilSuccess => {
-                let on_wait = || holders.record_wait_for("a service that unwraps the root key");
+                let on_wait =
+                    || share_collector.record_wait_for("a service that unwraps the root key");
                 self.services.unwrap_with_retries(wrapped, on_wait).await
             }
         }
@@ -165,31 +177,32 @@ impl ConfiguredRootKeys {
         &self,
         wrapped: &WrappedRootKey,
         shares: &ShareSetMetadata,
-        holders: &KeyShareCollector,
+        share_collector: &KeyShareCollector,
         retry_policy: UnwrapRetry,
     ) -> Result<RootKey, NodeError> {
         let id = wrapped.id();
-        if let Some(key) = holders.key(id) {
+        if let Some(key) = share_collector.key(id) {
             return Ok(key);
         }
 
         let has_service = self.services.has_service_for(wrapped);
-        // The start of the message "… needs 2 of its 3 key shares".
-        let subject = if has_service {
+        let mut service_error = None;
+        if has_service {
             match self.services.unwrap(wrapped).await {
                 Ok(key) => {
-                    holders.mark_available(&key);
+                    share_collector.mark_available(&key);
                     return Ok(key);
                 }
-                Err(error) => format!("{error}; it"),
+                Err(error) => service_error = Some(error.to_string()),
             }
-        } else {
-            format!("root key {id}")
-        };
+        }
 
         let required = shares.threshold();
         let count = shares.count();
-        let problem = format!("{subject} needs {required} of its {count} key shares");
+        let problem = match service_error {
+            Some(error) => format!("{error}; it needs {required} of its {count} key shares"),
+            None => format!("root key {id} needs {required} of its {count} key shares"),
+        };
         if retry_policy == UnwrapRetry::Once {
             return Err(NodeError::SharesNeeded(problem));
         }
@@ -207,10 +220,10 @@ impl ConfiguredRootKeys {
             }
         };
         tokio::select! {
-            key = holders.wait_for_key(id) => Ok(key),
+            key = share_collector.wait_for_key(id) => Ok(key),
             key = unwrap_with_service => {
                 let key = key?;
-                holders.mark_available(&key);
+                share_collector.mark_available(&key);
                 Ok(key)
             }
         }
@@ -288,7 +301,7 @@ impl ConfiguredRootKeys {
     pub(crate) fn restart_source(&self) -> RootKeySource {
         RootKeySource {
             file: self.file.clone(),
-            keys: self.protections(),
+            lines: self.protections(),
             services: self.services.clone(),
         }
     }
@@ -341,7 +354,7 @@ mod tests {
             let keyring = configured_keys
                 .keyring(
                     memory,
-                    &[],
+                    RequiredKeys::All,
                     &KeyShareCollector::default(),
                     UnwrapRetry::Once,
                 )
@@ -353,7 +366,12 @@ mod tests {
 
         let only_placeholder = parse_keys("in-memory").expect("a placeholder");
         let error = only_placeholder
-            .keyring(None, &[], &KeyShareCollector::default(), UnwrapRetry::Once)
+            .keyring(
+                None,
+                RequiredKeys::All,
+                &KeyShareCollector::default(),
+                UnwrapRetry::Once,
+            )
             .await
             .err()
             .map(|error| error.to_string());
@@ -370,7 +388,7 @@ mod tests {
         let keyring = configured_keys
             .keyring(
                 Some(&memory),
-                &[],
+                RequiredKeys::All,
                 &KeyShareCollector::default(),
                 UnwrapRetry::Once,
             )
@@ -380,7 +398,7 @@ mod tests {
         let error = configured_keys
             .keyring(
                 None,
-                &[],
+                RequiredKeys::All,
                 &KeyShareCollector::default(),
                 UnwrapRetry::UntilSuccess,
             )

@@ -22,7 +22,8 @@ const SINCE_CREATION: &str = "since this directory was created\n";
 struct DirectoryState {
     /// Whether the node has not applied any log entry yet.
     is_empty: bool,
-    /// Whether an older release has used the directory since the last start of this release.
+    /// Whether an older release may have used the directory since the last start of this release.
+    /// Also true at the very first start, because the storage can't tell the two cases apart.
     was_downgraded: bool,
     /// Whether the node took part in founding the cluster, and the members have not changed since.
     is_initial_member: bool,
@@ -89,7 +90,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// The storage can't tell a new database from one that an older release has used.
+    /// The very first start, at which the storage also reports `was_downgraded`.
     const NEW: DirectoryState = DirectoryState {
         is_empty: true,
         was_downgraded: true,
@@ -122,6 +123,8 @@ mod tests {
     fn the_age_grows_until_the_supported_level_changes() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join(FILE);
+        // This founder was upgraded: it never starts as `NEW`, so its file lacks `SINCE_CREATION`,
+        // and it gets an ordinary age.
         let restart = || hours_after(&path, &[FOUNDER]);
 
         // The first start writes the file, and later starts report its age.

@@ -79,8 +79,8 @@ pub struct PreparedConfig {
     pub(crate) other_addresses: Vec<(String, PortApis)>,
     pub(crate) expiry: ExpirySettings,
     pub(crate) predefined_keys: Vec<String>,
-    /// The creator to record for predefined keys.
-    pub(crate) creator: KeyCreationSettings,
+    /// Settings with which the predefined keys are created.
+    pub(crate) key_creation: KeyCreationSettings,
     pub(crate) exports: TelemetryExportSettings,
     /// Maximum number of keys that get their own usage metrics.
     pub(crate) metric_keys: usize,
@@ -210,6 +210,7 @@ impl PreparedConfig {
     pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
         // The notice logs what the start is waiting for, unless it is dropped within a few seconds.
         let notice = SlowStepNotice::new(format!("the configuration file '{}'", path.display()));
+        // Start watching before the read, so that no change of the file is missed.
         let file = ConfigFile::watch(path);
         let config = config::load(path)?;
         drop(notice);
@@ -237,6 +238,9 @@ impl PreparedConfig {
     }
 
     /// Prepares `config`. `applied` is `None` at startup, and the settings in use for a reload.
+    ///
+    /// `file` watches the configuration file. Only a cluster node needs it: while the node waits
+    /// for its root key, an operator can correct the services that unwrap that key.
     async fn from_config(
         config: Config,
         file: ConfigFile,
@@ -249,17 +253,8 @@ impl PreparedConfig {
         let notice =
             notice_at_start("the TLS files, the root key or another file of the configuration");
 
-        let mut tls_settings = TlsSettings::from_config(&config);
         let other_addresses = routes::checked_addresses(&config)?;
-        // Changed listen addresses take effect only at the next start. Until then, clients without
-        // a certificate have no other port, so the ports in use must keep admitting them.
-        if let Some(applied) = applied
-            && applied.other_addresses != other_addresses
-            && let Some(applied_tls) = &applied.tls
-        {
-            tls_settings.keep_ports_open(applied_tls);
-        }
-
+        let tls_settings = tls_settings_for(&config, &other_addresses, applied);
         let error_levels = error_levels(&config);
         let format = format(&config);
         let NonKeystoreConfig {
@@ -270,19 +265,12 @@ impl PreparedConfig {
             warnings,
             sidecar_identity,
         } = NonKeystoreConfig::from_config(&config, &tls_settings, started_at)?;
-
-        // A reload must not switch a sidecar to another identity.
-        let served_identity = applied.and_then(|applied| applied.sidecar_identity.as_ref());
-        if let (Some(old), Some(new)) = (served_identity, &sidecar_identity)
-            && old != new
-        {
-            return Err(NodeError::OtherSidecarIdentity);
-        }
+        check_sidecar_identity(sidecar_identity.as_ref(), applied)?;
 
         let summary = config_summary::summarize(&config, &logins);
         let mut routes = routes::table(&config);
         routes.logins = logins;
-        let creator = key_creator(&config);
+        let key_creation = key_creation_settings(&config);
         let fingerprints = StoreFingerprints::from_config(&config);
         let audit = audit_log::settings(&config);
 
@@ -297,16 +285,7 @@ impl PreparedConfig {
         drop(notice);
 
         let _notice = notice_at_start("the keystore");
-        // During a key migration two keystores are configured. Only the authoritative one decides
-        // whether a reload replaces the keystore.
-        let opening = match applied {
-            None => KeystoreOpening::Start,
-            Some(applied) if applied.keystore.has_same_authoritative_store(&fingerprints) => {
-                KeystoreOpening::Reload
-            }
-            Some(_) => KeystoreOpening::Replacement,
-        };
-
+        let opening = keystore_opening(&fingerprints, applied);
         let open_store = PreparedKeyLocation::open(
             cluster.map(|cluster| cluster.with_config_file(file)),
             config.keystore,
@@ -315,15 +294,7 @@ impl PreparedConfig {
             allow_missing_keys,
             opening,
         );
-        let is_keystore_unchanged = applied.is_some_and(|applied| applied.keystore == fingerprints);
-        let store = match open_store.await {
-            // The node already uses this keystore, so the error doesn't make the configuration
-            // invalid. Keep the error for the step of the reload that switches the keystore.
-            Err(error) if is_keystore_unchanged => {
-                PreparedKeyLocation::Unavailable(Box::new(error))
-            }
-            store => store?,
-        };
+        let store = defer_error_of_running_keystore(open_store.await, &fingerprints, applied)?;
 
         let keystore = PreparedKeystore {
             store,
@@ -351,7 +322,7 @@ impl PreparedConfig {
                 offline: config.cache.offline,
             },
             predefined_keys: config.keys,
-            creator,
+            key_creation,
             exports,
             metric_keys,
             summary,
@@ -389,7 +360,7 @@ impl PreparedConfig {
             format: Format::Text,
             warnings: telemetry.warnings.clone(),
             keystore: PreparedKeystore {
-                store: PreparedKeyLocation::Open(UnconnectedKeystore::ready(store)),
+                store: PreparedKeyLocation::Single(UnconnectedKeystore::ready(store)),
                 opening: KeystoreOpening::Start,
                 fingerprints: StoreFingerprints::default(),
                 allow_missing_keys: true,
@@ -407,7 +378,7 @@ impl PreparedConfig {
                 offline: std::time::Duration::ZERO,
             },
             predefined_keys: Vec::new(),
-            creator: KeyCreationSettings {
+            key_creation: KeyCreationSettings {
                 admin: admin.to_string(),
                 clients_key: AwsSettings::default().clients_key,
                 ..KeyCreationSettings::default()
@@ -422,6 +393,71 @@ impl PreparedConfig {
     /// Returns the kind and location of the keystore, for the startup banner.
     pub fn store_description(&self) -> StoreDescription {
         self.keystore.store.describe()
+    }
+}
+
+/// Returns the TLS settings of `config`, whose additional listen addresses are `other_addresses`.
+///
+/// Clients without a certificate are admitted at an additional address if their API has one, and
+/// otherwise at the main port. The TLS settings therefore depend on these addresses.
+fn tls_settings_for(
+    config: &Config,
+    other_addresses: &[(String, PortApis)],
+    applied: Option<&AppliedSettings>,
+) -> TlsSettings {
+    let mut settings = TlsSettings::from_config(config);
+    // Changed addresses take effect only at the next start. Until then, the ports in use must keep
+    // admitting those clients.
+    if let Some(applied) = applied
+        && applied.other_addresses != other_addresses
+        && let Some(applied_tls) = &applied.tls
+    {
+        settings.keep_ports_open(applied_tls);
+    }
+    settings
+}
+
+/// Fails if a reload would switch a running sidecar to another identity, `next`.
+fn check_sidecar_identity(
+    next: Option<&Identity>,
+    applied: Option<&AppliedSettings>,
+) -> Result<(), NodeError> {
+    let served = applied.and_then(|applied| applied.sidecar_identity.as_ref());
+    match (served, next) {
+        (Some(served), Some(next)) if served != next => Err(NodeError::OtherSidecarIdentity),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether this is a start, or a reload that keeps or replaces the keystore. During a
+/// migration, only the *authoritative* keystore counts: the old one, which still serves the keys.
+fn keystore_opening(
+    fingerprints: &StoreFingerprints,
+    applied: Option<&AppliedSettings>,
+) -> KeystoreOpening {
+    match applied {
+        None => KeystoreOpening::Start,
+        Some(applied) if applied.keystore.has_same_authoritative_store(fingerprints) => {
+            KeystoreOpening::Unchanged
+        }
+        Some(_) => KeystoreOpening::Replacement,
+    }
+}
+
+/// Turns the error in `result` into [`PreparedKeyLocation::Unavailable`] if a reload has changed no
+/// keystore setting at all, not even the target of a migration.
+///
+/// The node already runs with these settings, so the error doesn't make the configuration invalid.
+/// The reload applies the other settings, and then reports the error.
+fn defer_error_of_running_keystore(
+    result: Result<PreparedKeyLocation, NodeError>,
+    fingerprints: &StoreFingerprints,
+    applied: Option<&AppliedSettings>,
+) -> Result<PreparedKeyLocation, NodeError> {
+    let has_same_settings = applied.is_some_and(|applied| applied.keystore == *fingerprints);
+    match result {
+        Err(error) if has_same_settings => Ok(PreparedKeyLocation::Unavailable(Box::new(error))),
+        result => result,
     }
 }
 
@@ -467,8 +503,8 @@ fn skipped_pem_warnings(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// Returns the creator to record for predefined keys.
-pub(crate) fn key_creator(config: &Config) -> KeyCreationSettings {
+/// Returns the settings with which the predefined keys are created.
+pub(crate) fn key_creation_settings(config: &Config) -> KeyCreationSettings {
     KeyCreationSettings {
         admin: config.admin.to_string(),
         clients_key: config.aws_kms.clients_key.clone(),
