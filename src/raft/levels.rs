@@ -5,7 +5,12 @@
 //! first waits for `cluster.raise_level_after`, during which an upgrade can be rolled back.
 //!
 //! A new cluster starts at level 0. Its *founders*, the nodes that have bootstrapped it, have no
-//! upgrade to roll back, so the cluster gets its *first level* without that delay.
+//! upgrade to roll back, so the cluster gets its *first level* without that delay. Two mechanisms
+//! ensure this:
+//!
+//! - A leader whose process has founded the cluster shortens the delay to zero.
+//! - A founder reports that it has supported its level forever ([`FOUNDER_AGE`]), also after a
+//!   restart. A restarted leader applies the usual delay, but finds that it has passed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -51,9 +56,10 @@ const FOUNDER_AGE: Duration = Duration::MAX;
 pub(crate) struct LevelSupport {
     /// Highest supported level.
     pub(crate) level: Level,
-    /// How long the node has supported this level, or [`FOUNDER_AGE`].
+    /// How long the node has supported this level, or [`FOUNDER_AGE`] for a founder.
     pub(crate) age: Duration,
-    /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
+    /// The node's `cluster.raise_level_after`, or [`NEVER`] if only an operator may raise the
+    /// level. A release that doesn't report it demands no delay, so the value is zero then.
     pub(crate) delay: Duration,
 }
 
@@ -155,7 +161,8 @@ impl FeatureLevelTracker {
     }
 
     /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of
-    /// them allows only an operator to raise the level. A new cluster has no delay.
+    /// them allows only an operator to raise the level. Any other delay becomes zero if this
+    /// process has founded the cluster.
     fn raise_delay(&self, others: &[(String, Option<LevelSupport>)]) -> Option<Duration> {
         // Return `None` at once if this node allows only an operator to raise the level.
         let own_delay = self.delay?;
@@ -360,8 +367,9 @@ impl FeatureLevels {
     ///
     /// # Errors
     ///
-    /// [`MembershipError::Conflict`] if a member is unreachable, is outdated or objects, and
-    /// [`MembershipError::Cluster`] if the cluster is unavailable.
+    /// [`MembershipError::Conflict`] if a member is unreachable, is outdated or disagrees with this
+    /// node about the cluster's history, and [`MembershipError::Cluster`] if the cluster is
+    /// unavailable.
     pub async fn raise_level(&self) -> Result<Level, MembershipError> {
         self.reads.read_barrier().await?;
         let (level, next) = self.next_level(RaiseTrigger::Command).await;
@@ -374,14 +382,14 @@ impl FeatureLevels {
             NextLevel::Waiting(next, _) | NextLevel::Due(next) => next,
         };
 
-        // Raising the level can't be undone, so stop if a member knows another history of the
-        // cluster.
+        // Raising the level can't be undone, so stop if the members disagree about the cluster's
+        // history, for example because one has committed entries that the leader lacks.
         self.recovery.check_objections().await?;
         let mut ops = vec![Op::RaiseLevel { level: next }];
         if next >= MEMBER_RECORDS_LEVEL {
-            // From this level on, the log has a record of each member's settings. Write the records
-            // in the same log entry, because a member without one stops serving soon after it loses
-            // the quorum.
+            // From this level on, the log has a record of each member's settings. Only its record
+            // lets a member serve keys without a quorum for its whole `cluster.stale_reads`. Write
+            // the records in the same log entry, so that no member is left without one.
             let statuses = self
                 .members
                 .query_members()
@@ -492,40 +500,50 @@ mod tests {
     #[test]
     fn a_level_is_raised_after_all_members_support_it_long_enough() {
         let day = Some(24 * HOUR);
-        let own = support(2, 30);
+        // The cluster is at level 0, and this node has supported level 2 for more than a day.
+        let own = support(/* level */ 2, /* hours */ 30);
         let next =
-            |supports: &[Option<LevelSupport>], after| next_level(0, own, &others(supports), after);
-        let members = |names: &[&str]| {
+            |supports: &[Option<LevelSupport>], delay| next_level(0, own, &others(supports), delay);
+        let waiting_for = |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned());
             NextLevel::Waiting(1, LevelWaitReason::Members(names.collect()))
         };
 
+        // The level waits for members that don't respond, or don't support it.
+        let silent = None;
+        let upgraded = Some(support(/* level */ 2, /* hours */ 99));
+        let outdated = Some(support(/* level */ 0, /* hours */ 99));
+        assert_eq!(next(&[silent, upgraded], day), waiting_for(&["node1"]));
         assert_eq!(
-            next(&[None, Some(support(2, 99))], day),
-            members(&["node1"])
-        );
-        let old = Some(support(0, 99));
-        assert_eq!(
-            next(&[old, Some(support(2, 99)), None], day),
-            members(&["node1", "node3"])
+            next(&[outdated, upgraded, silent], day),
+            waiting_for(&["node1", "node3"])
         );
 
-        let late = [Some(support(2, 23)), Some(support(3, 99))];
+        // The member that was upgraded last decides when the delay ends.
+        let late = [
+            Some(support(/* level */ 2, /* hours */ 23)),
+            Some(support(/* level */ 3, /* hours */ 99)),
+        ];
         assert_eq!(
             next(&late, day),
             NextLevel::Waiting(2, LevelWaitReason::Time(HOUR))
         );
-        assert_eq!(
-            next(&late, None),
-            NextLevel::Waiting(2, LevelWaitReason::Operator)
-        );
         assert_eq!(next(&late, Some(23 * HOUR)), NextLevel::Due(2));
 
-        // The next level is the highest one that all members support.
-        assert_eq!(next(&[Some(support(1, 99))], day), NextLevel::Due(1));
-        assert_eq!(next(&[], day), NextLevel::Due(2));
+        // If automatic raising is disabled, the level waits for an operator.
         assert_eq!(
-            next_level(2, own, &others(&[None]), day),
+            next(&late, /* delay */ None),
+            NextLevel::Waiting(2, LevelWaitReason::Operator)
+        );
+
+        // The next level is the highest one that all members support.
+        let behind = Some(support(/* level */ 1, /* hours */ 99));
+        assert_eq!(next(&[behind], day), NextLevel::Due(1));
+        assert_eq!(next(&[], day), NextLevel::Due(2));
+
+        // A cluster at level 2 already has this node's highest level.
+        assert_eq!(
+            next_level(2, own, &others(&[silent]), day),
             NextLevel::Unsupported
         );
     }

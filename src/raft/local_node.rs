@@ -173,17 +173,19 @@ impl LocalNode {
     pub(crate) fn timeout_error(&self) -> ClusterError {
         let view = self.view.borrow();
         let contact_age = self.contact.age();
-        let has_lost_quorum =
-            contact_age.is_none_or(|age| age > self.settings.election_timeout_max());
-        match (&view.leader, has_lost_quorum) {
-            (None, _) => ClusterError::NoLeader,
-            // A follower with a full disk accepts no entries, so it can't catch up even though
-            // there is a quorum.
-            (Some(_), true) if self.storage.is_nearly_full() && !view.is_leader() => {
-                ClusterError::DiskFull(self.settings.name.clone())
-            }
-            (Some(_), true) => ClusterError::NoQuorum,
-            (Some(_), false) => ClusterError::TimedOut,
+        let has_recent_contact =
+            contact_age.is_some_and(|age| age <= self.settings.election_timeout_max());
+
+        if view.leader.is_none() {
+            ClusterError::NoLeader
+        } else if has_recent_contact {
+            ClusterError::TimedOut
+        } else if self.storage.is_nearly_full() && !view.is_leader() {
+            // Only an up-to-date follower records contact. With a full disk it accepts no entries,
+            // so it loses contact even if the cluster has a quorum.
+            ClusterError::DiskFull(self.settings.name.clone())
+        } else {
+            ClusterError::NoQuorum
         }
     }
 

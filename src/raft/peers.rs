@@ -26,7 +26,7 @@ use crate::view::OtherCopies;
 /// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Random number that tells a node's process from a process that runs on a copy of its data
+/// Random number that distinguishes a node's process from one that runs on a copy of its data
 /// directory.
 pub(crate) type ProcessId = u64;
 
@@ -79,9 +79,13 @@ pub(crate) struct NodeDescription {
     /// Highest feature level that the node supports. The feature level of a cluster decides which
     /// operations may be written to its log.
     pub support: LevelSupport,
-    /// The current root key epoch, which each rotation of the root key increases, if the node's
-    /// disk is clean. 0 if it isn't, or `None` if not reported. A clean disk holds no purged keys
-    /// and nothing encrypted with an old root key.
+    /// Shows whether the node's disk is *clean*: it holds no purged keys, and nothing encrypted
+    /// with an old root key.
+    ///
+    /// - `Some(epoch)`: the disk is clean, and `epoch` is the sequence number of the current root
+    ///   key, starting at 1.
+    /// - `Some(0)`: the disk is not clean.
+    /// - `None`: not reported.
     pub clean_epoch: Option<Epoch>,
     /// Whether the node is rewriting its database to erase obsolete records, or is about to.
     pub renews_database: bool,

@@ -1,4 +1,11 @@
 //! A node's Raft settings, and the timeouts derived from them.
+//!
+//! The election timeouts are multiples of the setting [`Settings::election_timeout`]:
+//!
+//! - 0.5 times: the *lease*, in which a node that has heard from a leader votes for no other node.
+//! - 1.5 times: the leader's silence after which a node campaigns, plus up to one lease of jitter.
+//! - 2 times: the latest start of that campaign, including the jitter.
+//! - 5 times: the longest duration of an election.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -127,17 +134,15 @@ impl Settings {
 
     /// Returns the timeouts that decide when this node campaigns.
     ///
-    /// A node waits for a silent leader for `Timing::election_timeout`, plus a jitter of up to
-    /// `Timing::lease`. Those are 1.5 and about 0.5 times the setting, which adds up to about
-    /// [`Self::election_timeout_max`].
-    ///
-    /// The wait allows for several slow fsyncs, during which openraft sends no heartbeats.
+    /// A node campaigns only after a silence that allows for several slow fsyncs, during which
+    /// openraft sends no heartbeats.
     pub(crate) fn election_timing(&self) -> Timing {
+        let silence_before_campaign = self.election_timeout * 3 / 2;
         Timing {
             // Add a margin, because openraft's lease starts slightly later than this node's own
             // timer.
             lease: self.leader_lease() + LEASE_MARGIN,
-            election_timeout: self.election_timeout * 3 / 2,
+            election_timeout: silence_before_campaign,
         }
     }
 
@@ -149,8 +154,8 @@ impl Settings {
             cluster_name: "kes".to_owned(),
             heartbeat_interval: millis(self.heartbeat),
             // openraft's election timer is disabled, because this node decides itself when it
-            // campaigns. openraft still uses `election_timeout_max` as the leader lease, and
-            // requires it to be greater than the minimum.
+            // campaigns. Despite their names, these two fields therefore only set the lease:
+            // openraft takes it from the maximum, which must exceed the minimum.
             election_timeout_min: millis(self.leader_lease()),
             election_timeout_max: millis(self.leader_lease()) + 1,
             enable_elect: false,

@@ -127,7 +127,7 @@ pub struct RaftNodeParts {
     pub root_keys: Published<Vec<RootKeyId>>,
     /// Whether the node can take part in a key migration.
     pub can_migrate: Published<bool>,
-    /// Builds the operation that bootstraps the cluster.
+    /// Function that builds the operation with which this node founds (bootstraps) a new cluster.
     pub found: BootstrapOpFn,
 }
 
@@ -154,54 +154,64 @@ impl ClusterNode {
             keyring,
             root_keys,
             can_migrate,
-            found,
+            found: build_bootstrap_op,
         } = parts;
         let config = settings.openraft_config()?;
         let Storage {
             mut log,
             state,
-            handle,
+            handle: storage_handle,
         } = storage;
         let log_reader = log.get_log_reader().await;
 
-        check_member(&handle, &settings)?;
+        check_member(&storage_handle, &settings)?;
 
-        let tls = ClusterTls::new(handle.node_id(), authorities(&authority_seeds)?)?;
+        let tls = ClusterTls::new(storage_handle.node_id(), authorities(&authority_seeds)?)?;
         // Make this node's certificate prove to other nodes that it has these root keys.
         tls.prove_root_keys(&keyring)?;
 
-        let dialer = create_dialer(&tls, &handle, &settings, runtime);
+        let dialer = create_dialer(&tls, &storage_handle, &settings, runtime);
         let transport = Transport {
             tls: tls.clone(),
             dialer: dialer.with_connector(environment.connector),
             contact: Arc::new(QuorumContactTracker::with_clock(environment.boot_clock)),
+            // Will record the members that lose log entries after acknowledging them.
             log_loss: Arc::default(),
         };
 
         // Check this before Raft starts to apply entries. It tells later whether the cluster was
         // bootstrapped during this run of the node.
-        let was_empty = handle.applied().load().last_applied.is_none();
+        let was_empty = storage_handle.applied().load().last_applied.is_none();
         let raft = transport
-            .start_raft(&handle, config, log, state, runtime)
+            .start_raft(&storage_handle, config, log, state, runtime)
             .await?;
-        let core = Core::start(raft, handle, transport, settings).await;
+        let core = Core::start(raft, storage_handle, transport, settings).await;
         let queues = core.start_request_queues(runtime, &exit_guard);
-        let (node, records) = core.create_components(&queues, root_keys, can_migrate);
+        let (raft_handle, member_recorder) =
+            core.create_components(&queues, root_keys, can_migrate);
 
         let (stop_serving, stop_signal) = oneshot::channel::<()>();
-        let serving = core.server(&node).serve(environment.listener, async {
-            // Stop both on a signal and when the sender is dropped.
-            let _ = stop_signal.await;
-        });
+        let serving = core
+            .server(&raft_handle)
+            .serve(environment.listener, async {
+                // Stop both on a signal and when the sender is dropped.
+                let _ = stop_signal.await;
+            });
 
         let mut tasks = core.spawn_tasks(queues, serving, runtime);
-        let joining = join_or_bootstrap_cluster(node.bootstrapper().clone(), found, was_empty);
+        let bootstrapper = raft_handle.bootstrapper().clone();
+        let joining = join_or_bootstrap_cluster(bootstrapper, build_bootstrap_op, was_empty);
         tasks.push(task::spawn_on(runtime, joining));
-        tasks.extend(spawn_maintenance(&node, records, log_reader, runtime));
-        let failure = spawn_failure_monitor(node.local(), runtime, exit_guard);
+        tasks.extend(spawn_maintenance(
+            &raft_handle,
+            member_recorder,
+            log_reader,
+            runtime,
+        ));
+        let failure = spawn_failure_monitor(raft_handle.local(), runtime, exit_guard);
 
         Ok(Self {
-            handle: node,
+            handle: raft_handle,
             tls,
             stop_serving: Some(stop_serving),
             tasks,

@@ -226,7 +226,7 @@ pub(crate) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     /// When this node last heard from a quorum, in milliseconds on `clock`, plus one. Zero means
     /// never.
     last: AtomicU64,
-    /// Whether [`Self::record_message`] was called.
+    /// Whether [`Self::record_up_to_date`] was called.
     has_message: AtomicBool,
     /// Whether this node must catch up with the leader before it counts as up to date. Set when a
     /// message is the first one, or arrives after a long gap.
@@ -264,13 +264,14 @@ impl<C: Clock> QuorumContactTracker<C> {
         self.last.fetch_max(millis, Ordering::Relaxed);
     }
 
-    /// Records a message which shows that a quorum was reachable. `ago` is the time elapsed since
-    /// then.
+    /// Records a message which shows that a quorum was reachable, and that this node had all
+    /// committed entries. `ago` is the time elapsed since then. Call this only if this node's log
+    /// matches the leader's.
     ///
     /// The first message and a message after a long gap are not trusted, and a read barrier is
     /// requested instead. The sender or this process may have been suspended while the message
     /// waited for a connection or in a socket.
-    pub(crate) fn record_message(&self, ago: Duration) {
+    pub(crate) fn record_up_to_date(&self, ago: Duration) {
         self.has_message.store(true, Ordering::Relaxed);
         if self.is_continuous() {
             self.record_confirmed(ago);
@@ -288,17 +289,16 @@ impl<C: Clock> QuorumContactTracker<C> {
         let is_first_contact = self.age().is_none();
         if is_first_contact {
             let uptime = self.now().saturating_sub(self.started);
-            if uptime > CONTACT_GAP_MAX {
-                // The process may have been suspended while the response was waiting, so assume
-                // that the response is as old as the process.
-                self.record_confirmed(ago.max(uptime));
-            } else {
-                self.record_confirmed(ago);
-            }
+            // If the process may have been suspended while the response was waiting, assume that
+            // the response is as old as the process.
+            let may_be_delayed = uptime > CONTACT_GAP_MAX;
+            let age = if may_be_delayed { ago.max(uptime) } else { ago };
+            self.record_confirmed(age);
         }
-        // Also treat the response like any message: it extends a recent contact, and otherwise
-        // requests a read barrier.
-        self.record_message(ago);
+
+        // Every response is also an ordinary message. If the last contact is not recent, which
+        // includes a first response that may be delayed, this requests a read barrier.
+        self.record_up_to_date(ago);
     }
 
     /// Returns whether this node has heard from a quorum within `CONTACT_GAP_MAX`.
@@ -306,9 +306,9 @@ impl<C: Clock> QuorumContactTracker<C> {
         self.age().is_some_and(|age| age <= CONTACT_GAP_MAX)
     }
 
-    /// Returns whether this node has been an up-to-date follower or a leader since startup, which
-    /// shows that its log has matched the cluster's. A message that was not trusted as a contact
-    /// counts too.
+    /// Returns whether this node's log has matched the leader's at any time since startup, or this
+    /// node has led. A message that may have been delayed proves no contact, but does prove the
+    /// match.
     pub(crate) fn has_matched_leader(&self) -> bool {
         self.has_message.load(Ordering::Relaxed) || self.age().is_some()
     }
@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(contact.age(), None);
         contact.clock.advance(100 * SECOND);
         contact.record_confirmed(Duration::ZERO);
-        contact.record_message(50 * SECOND);
+        contact.record_up_to_date(50 * SECOND);
         assert_eq!(contact.age(), Some(Duration::ZERO));
     }
 
@@ -361,7 +361,7 @@ mod tests {
     fn the_first_message_does_not_count_as_contact() {
         let contact = QuorumContactTracker::with_clock(ManualClock::default());
         assert!(!contact.has_matched_leader());
-        contact.record_message(Duration::ZERO);
+        contact.record_up_to_date(Duration::ZERO);
         assert_eq!(contact.age(), None);
         assert!(contact.has_matched_leader() && contact.take_needs_barrier());
     }
@@ -371,18 +371,26 @@ mod tests {
     fn a_message_after_a_long_gap_does_not_count_as_contact() {
         let contact = QuorumContactTracker::with_clock(ManualClock::default());
         contact.record_confirmed(Duration::ZERO);
+
+        // A message after the longest allowed gap extends the contact.
         contact.clock.advance(CONTACT_GAP_MAX);
-        contact.record_message(Duration::ZERO);
+        contact.record_up_to_date(Duration::ZERO);
         assert!(contact.age() == Some(Duration::ZERO) && !contact.take_needs_barrier());
+
+        // A message after a longer gap only requests a read barrier, once.
         contact.clock.advance(CONTACT_GAP_MAX + SECOND);
         let resumed_at = contact.now();
-        contact.record_message(Duration::ZERO);
+        contact.record_up_to_date(Duration::ZERO);
         assert_eq!(contact.age(), Some(CONTACT_GAP_MAX + SECOND));
         assert!(contact.take_needs_barrier() && !contact.take_needs_barrier());
+
+        // The barrier takes half a second, and confirms a contact at the time when it began.
         contact.clock.advance(SECOND / 2);
         contact.record_confirmed(contact.now() - resumed_at);
         assert_eq!(contact.age(), Some(SECOND / 2));
-        contact.record_message(Duration::ZERO);
+
+        // From now on, messages extend the contact again.
+        contact.record_up_to_date(Duration::ZERO);
         assert_eq!(contact.age(), Some(Duration::ZERO));
     }
 }

@@ -17,6 +17,27 @@ use crate::requests::query_batcher::QueryBatcher;
 use crate::stats::RaftStats;
 use crate::view::{ClusterView, QuorumContactTracker, Role};
 
+/// The parts of openraft's metrics that one update needs. They are copied, because the metrics must
+/// not stay borrowed across an `await`.
+struct MetricsSample {
+    view: ClusterView,
+    is_up_to_date_leader: bool,
+    millis_since_quorum_ack: Option<u64>,
+    /// Last entry of the newest Raft snapshot.
+    snapshot: Option<LogId>,
+}
+
+impl MetricsSample {
+    fn new(metrics: &RaftMetrics<NodeId, Member>) -> Self {
+        Self {
+            view: ClusterView::new(metrics),
+            is_up_to_date_leader: is_up_to_date_leader(metrics),
+            millis_since_quorum_ack: metrics.millis_since_quorum_ack,
+            snapshot: metrics.snapshot,
+        }
+    }
+}
+
 /// Background task that updates the cluster view from openraft's metrics, tracks when this node
 /// last heard from a quorum, and runs `compactor`, which limits the size of the Raft log.
 ///
@@ -38,28 +59,9 @@ pub(crate) async fn follow_metrics(
     let mut received_at = Instant::now();
 
     loop {
-        let (mut view, is_current_leader, quorum_ack_ms, snapshot) = {
-            let metrics = metrics.borrow_and_update();
-            (
-                ClusterView::new(&metrics),
-                is_up_to_date_leader(&metrics),
-                metrics.millis_since_quorum_ack,
-                metrics.snapshot,
-            )
-        };
-        compactor.update(&raft, snapshot).await;
-
-        // Only a leader learns of its contact with a quorum from the metrics. A follower records
-        // its contact when it handles the leader's messages.
-        if is_current_leader {
-            if view.is_only_voter() {
-                // This node alone is a quorum.
-                contact.record_confirmed(Duration::ZERO);
-            } else if let Some(millis) = quorum_ack_ms {
-                let ago = Duration::from_millis(millis) + received_at.elapsed();
-                contact.record_quorum_response(ago);
-            }
-        }
+        let sample = MetricsSample::new(&metrics.borrow_and_update());
+        compactor.update(&raft, sample.snapshot).await;
+        record_contact_as_leader(&contact, &sample, received_at);
 
         if contact.take_needs_barrier() {
             let barriers = barriers.clone();
@@ -68,6 +70,7 @@ pub(crate) async fn follow_metrics(
             drop(task::spawn(async move { drop(barriers.next().await) }));
         }
 
+        let mut view = sample.view;
         // openraft keeps reporting the last leader, however long that leader has been silent.
         if view.role != Role::Leader && elections.is_leaderless() {
             view.leader = None;
@@ -94,10 +97,32 @@ pub(crate) async fn follow_metrics(
     }
 }
 
+/// Records this node's contact with a quorum, if it is an up-to-date leader. The metrics in
+/// `sample` have arrived at `received_at`. A follower records its contact when it handles the
+/// leader's messages instead.
+fn record_contact_as_leader(
+    contact: &QuorumContactTracker,
+    sample: &MetricsSample,
+    received_at: Instant,
+) {
+    if !sample.is_up_to_date_leader {
+        return;
+    }
+
+    if sample.view.is_only_voter() {
+        // This node alone is a quorum.
+        contact.record_confirmed(Duration::ZERO);
+    } else if let Some(millis) = sample.millis_since_quorum_ack {
+        let ago = Duration::from_millis(millis) + received_at.elapsed();
+        contact.record_quorum_response(ago);
+    }
+}
+
 /// Returns whether this node is the leader, and has applied all entries of earlier leaders.
 ///
 /// A new leader doesn't know which of those entries are committed until it commits an entry itself.
-/// After a power cut, that can include entries that it had already applied.
+/// After a power cut, its state may therefore be older than the state that it has served before.
+/// Such a leader must not count as being in contact with a quorum, which would let it serve reads.
 fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
     let has_applied_all = |applied: LogId| {
         let is_own_entry = applied.leader_id == metrics.vote.leader_id;

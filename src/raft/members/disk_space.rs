@@ -54,8 +54,9 @@ impl Members {
         if 2 * (voters_with_space.len() + 1) > self.local.view().voters().count() {
             return Ok(());
         }
-        // Too few voters have confirmed their space. If none of them is full, the others are
-        // unreachable. Let the proposal go on, so that it fails with the error for a lost quorum.
+        // Too few voters have confirmed their space. If no voter has reported a full disk, the
+        // missing voters are unreachable. Let the proposal go on, so that it fails with the error
+        // for a lost quorum.
         if full_voters.is_empty() {
             return Ok(());
         }
@@ -82,15 +83,17 @@ impl Members {
     }
 
     /// Returns whether a member with `status` would use its reserved disk space for a revocation.
-    /// It does so only if the revocation and all entries that the member lacks fit into one
-    /// `AppendEntries` call.
+    /// The member must have reserve left, and the revocation must fit into one `AppendEntries` call
+    /// together with all entries that the member lacks. An earlier call would contain no
+    /// revocation, so the member would refuse its entries.
     fn can_use_reserve(&self, status: &NodeDescription) -> bool {
         let start = next_index(status.last_log_id);
         let end = next_index(self.local.last_log_id());
         let lacking_bytes = self.local.storage.history().sizes().bytes_in(start, end);
         let fits_in_one_call = end.saturating_sub(start) < APPEND_ENTRIES_MAX
             && lacking_bytes.is_some_and(|bytes| bytes <= APPEND_BYTES_MAX as u64);
+        let has_reserve_left = status.takes_revocations;
 
-        status.takes_revocations && fits_in_one_call
+        has_reserve_left && fits_in_one_call
     }
 }

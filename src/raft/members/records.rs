@@ -170,8 +170,10 @@ impl MemberRecorder {
         settings: Option<MemberSettings>,
         site: &str,
     ) {
+        // A record that has ended has no `stale_reads`, and is replaced.
+        let has_live_record = || self.local.recorded_stale_reads(node).is_some();
         if let Some(settings) = settings
-            && self.local.recorded_stale_reads(node).is_none()
+            && !has_live_record()
         {
             let record = member_record(node, member, settings);
             let mut ops = vec![Op::PutMember { record }];
@@ -203,7 +205,7 @@ impl MemberRecorder {
         }
     }
 
-    /// Records that the former member `node` has stopped serving, if it confirms that.
+    /// Asks the former member `node` whether it has stopped serving. If so, ends its record.
     pub(crate) async fn confirm_if_stopped(&self, node: NodeId) {
         let Some(record) = self
             .local
@@ -212,9 +214,9 @@ impl MemberRecorder {
             return;
         };
 
-        // Use `describe`, not `describe_member`. A former member may since have been recovered as a
-        // cluster of its own, and its response to a call by member ID would make this node consider
-        // itself excluded.
+        // A disaster recovery may have made the former member a cluster of its own. Such a cluster
+        // responds to its old peers with "you are excluded". `describe_member` would believe that
+        // and make this node stop serving, so use `describe`, which doesn't.
         let status = self
             .members
             .dialer

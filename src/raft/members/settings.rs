@@ -6,7 +6,8 @@
 //! - `cluster.keep_deleted`: how long a deleted key can be restored.
 //! - `cluster.rotate_keys`: the rotation interval of new keys.
 //! - `cluster.stale_reads`: how long a member serves keys without a quorum. A difference is not
-//!   logged, because each member is judged by its own value.
+//!   logged, because it is harmless: when a key is withdrawn, the cluster allows each member the
+//!   time that this member has configured.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -45,11 +46,8 @@ pub(crate) struct LastReport {
     pub(crate) settings: Option<MemberSettings>,
     /// Index of the last log entry that the member had applied.
     pub(crate) applied: Option<u64>,
-    /// Whether the member's disk was free of records of older root keys:
-    ///
-    /// - `Some(epoch)`: it was, and `epoch` is the sequence number of the current root key.
-    /// - `Some(0)`: it was not. Epochs start at 1.
-    /// - `None`: the member doesn't report this.
+    /// The member's [`NodeDescription::clean_epoch`]. It equals the sequence number of the current
+    /// root key only if nothing on the member's disk is encrypted with an older root key.
     pub(crate) clean_epoch: Option<Epoch>,
     /// Whether the member's disk was too full to accept changes.
     pub(crate) is_disk_full: bool,
@@ -221,7 +219,8 @@ pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberReco
     // For each former member, the time at which this node first saw its removal.
     let mut removal_seen_at = BTreeMap::new();
     loop {
-        // Note how far this node's state has progressed by now, to tell the age of a change later.
+        // Note which changes this node has applied by now. `members_unaware_of` needs to know how
+        // long ago a key was withdrawn, and infers that from these checkpoints.
         members.record_checkpoint();
 
         // Read the index before the query. A member would otherwise appear to lag because of

@@ -1,12 +1,14 @@
 //! Finds the members that may still use a key, a key version or a root key that the cluster has
 //! withdrawn.
 //!
-//! A member no longer uses it if it has applied the change, or if it has been out of contact for
-//! longer than its own `cluster.stale_reads`, the time for which it serves keys without a quorum.
+//! A member that lags may still encrypt with a withdrawn key, and may still need the old root key
+//! to catch up with the log. Neither is the case if the member has applied the change, or if it has
+//! been out of contact for longer than its own `cluster.stale_reads`, the time for which it serves
+//! keys without a quorum.
 //!
 //! The replicated state doesn't reliably say when a change was made. This node therefore notes at
-//! regular *checkpoints* how far its own state was. A change that a checkpoint includes is at least
-//! as old as that checkpoint.
+//! regular *checkpoints* which changes it has applied. A change that a checkpoint includes is at
+//! least as old as that checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,10 +20,13 @@ use keswick_storage::NodeId;
 use tokio::time::Instant;
 
 use crate::members::Members;
+use crate::members::settings::LastReport;
 
-/// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that
-/// run at different speeds.
+/// Time that is added to a member's `cluster.stale_reads` for messages in flight.
 const STALE_READS_MARGIN: Duration = Duration::from_secs(10);
+
+/// Clocks of two nodes are assumed to differ in speed by at most one part in this many.
+const CLOCK_DRIFT_DIVISOR: u32 = 100;
 
 /// Maximum number of checkpoints. A new one is only added after a change.
 const CHECKPOINTS_MAX: usize = 1024;
@@ -35,7 +40,7 @@ pub enum Withdrawal<'a> {
     OfRootKey,
 }
 
-/// How far this node's state was at one moment.
+/// Which changes this node had applied at one moment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Progress {
     /// Revision of the last change to key versions and removed keys.
@@ -97,63 +102,89 @@ impl Members {
             }
         }
 
-        // Former members matter only for a key, with which they may still encrypt. They receive no
-        // more log entries, so they never need the old root key to catch up.
+        // A former member may still encrypt with a withdrawn key. It doesn't need the old root key,
+        // because it receives no more log entries.
         if matches!(withdrawal, Withdrawal::OfKey(_)) {
             let former = self
                 .local
                 .serving_former_members()
                 .into_iter()
-                .filter(|record| !self.is_harmless(withdrawal, record.node, false));
+                .filter(|record| {
+                    !self.is_harmless(withdrawal, record.node, /* responds */ false)
+                });
             unaware.extend(former.map(|record| format!("{} (a former member)", record.name)));
         }
 
         unaware
     }
 
-    /// Returns whether `node`, which has not caught up, can no longer use what was withdrawn.
-    /// `responds` is whether the node responds to queries.
-    ///
-    /// There are two proofs: the node's last report shows that it had applied `withdrawal`, or the
-    /// node is silent and the withdrawal is older than the node's `cluster.stale_reads`.
+    /// Returns whether `node` can no longer use what was withdrawn, although it has not confirmed
+    /// that it has caught up. `responds` is whether the node responds to queries.
     fn is_harmless(&self, withdrawal: Withdrawal<'_>, node: NodeId, responds: bool) -> bool {
         let report = self.last_reports.of(node);
-        // Infer how far a silent member must be. If it still serves, it was up to date at some time
-        // within its `stale_reads`, so it knows what this node knew before then. A member that
-        // responds may be in contact with the leader without applying its log, so nothing can be
-        // inferred about it.
-        let inferred = match self.stale_reads_of(node) {
-            Some(stale_reads) if !responds => self.checkpoints.before(with_margin(stale_reads)),
-            _ => None,
-        };
-
+        let inferred = self.inferred_progress(node, responds);
         match withdrawal {
-            Withdrawal::OfKey(name) => {
-                // The revision of a change is the index of its log entry plus one.
-                let reported_revision = report
-                    .and_then(|report| report.applied)
-                    .map(|index| index.saturating_add(1));
-                let inferred_revision = inferred.map(|progress| progress.revision);
-                let known_revision = reported_revision.into_iter().chain(inferred_revision).max();
-                known_revision.is_some_and(|known_revision| {
-                    is_unchanged_since(&self.local.version_changes(), known_revision, name)
-                })
-            }
-            Withdrawal::OfRootKey => {
-                let epoch = self.local.with_state(oldest_epoch);
-                // A member reports an epoch as clean if its disk has no records of older root keys.
-                report.is_some_and(|report| report.clean_epoch == epoch)
-                    || inferred.is_some_and(|progress| progress.oldest_epoch == epoch)
-            }
+            Withdrawal::OfKey(name) => self.knows_key_state(name, report, inferred),
+            Withdrawal::OfRootKey => self.knows_rotation_end(report, inferred),
         }
+    }
+
+    /// Returns a progress that a silent `node` can be assumed to have reached. There are two cases:
+    ///
+    /// - The node still serves. Then it was up to date at most `cluster.stale_reads` ago, so it has
+    ///   every change that is older than that.
+    /// - The node has stopped serving. Then it uses no keys, so any assumption is safe.
+    ///
+    /// Returns `None` if the node `responds`, because it may then be in contact with the leader
+    /// without applying its log. Also returns `None` if its setting is unknown, or no checkpoint is
+    /// old enough.
+    fn inferred_progress(&self, node: NodeId, responds: bool) -> Option<Progress> {
+        let stale_reads = self.stale_reads_of(node)?;
+        if responds {
+            return None;
+        }
+        self.checkpoints.before(with_margin(stale_reads))
+    }
+
+    /// Returns whether a member's last `report` or its `inferred` progress shows that it has
+    /// applied every change to the versions of the key `name`.
+    fn knows_key_state(
+        &self,
+        name: &str,
+        report: Option<LastReport>,
+        inferred: Option<Progress>,
+    ) -> bool {
+        // The revision of a change is the index of its log entry plus one.
+        let reported_revision = report
+            .and_then(|report| report.applied)
+            .map(|index| index.saturating_add(1));
+        let inferred_revision = inferred.map(|progress| progress.revision);
+
+        // The member has reached both revisions, so use the later one. `None` orders first.
+        reported_revision
+            .max(inferred_revision)
+            .is_some_and(|revision| {
+                is_unchanged_since(&self.local.version_changes(), revision, name)
+            })
+    }
+
+    /// Returns whether a member's last `report` or its `inferred` progress shows that it has
+    /// applied the end of the last rotation of the root key.
+    fn knows_rotation_end(&self, report: Option<LastReport>, inferred: Option<Progress>) -> bool {
+        let epoch = self.local.with_state(oldest_epoch);
+        // A member reports an epoch as clean once nothing on its disk is encrypted with an older
+        // root key.
+        let has_reported_end = report.is_some_and(|report| report.clean_epoch == epoch);
+        has_reported_end || inferred.is_some_and(|progress| progress.oldest_epoch == epoch)
     }
 }
 
 /// Returns the time after which a member with this `cluster.stale_reads` has certainly stopped
 /// serving.
 pub(super) fn with_margin(stale_reads: Duration) -> Duration {
+    let clock_drift = stale_reads / CLOCK_DRIFT_DIVISOR;
     stale_reads
-        .saturating_add(stale_reads / 100)
+        .saturating_add(clock_drift)
         .saturating_add(STALE_READS_MARGIN)
 }
 
@@ -164,7 +195,7 @@ fn oldest_epoch(state: &State) -> Option<Epoch> {
 /// Returns whether the versions and removed keys of `name` are known not to have changed after
 /// `revision`.
 fn is_unchanged_since(changes: &VersionChanges, revision: u64, name: &str) -> bool {
-    // The history rejects a revision after its last change, although nothing has changed since.
+    // `keys_changed_since` returns `None` for a revision beyond the newest change, so clamp it.
     changes
         .keys_changed_since(revision.min(changes.revision()))
         .is_some_and(|names| !names.contains(name))

@@ -304,7 +304,32 @@ fn next_step(
         return Step::Wait(BootstrapWaitReason::ClusterExpected(founder.name.clone()));
     }
 
-    let missing: Vec<UnreachableFounder> = responses
+    let missing = unreachable_founders(responses);
+    if !missing.is_empty() {
+        return Step::Wait(BootstrapWaitReason::ForFounders(missing));
+    }
+
+    let members = match initial_members(own_id, responses) {
+        Ok(members) => members,
+        Err(reason) => return Step::Wait(reason),
+    };
+    if let Some(reason) = find_root_key_mismatch(own_id, responses) {
+        return Step::Wait(reason);
+    }
+
+    match responses.iter().map(|founder| &founder.name).min() {
+        Some(first) if *first == name || trigger == BootstrapTrigger::Command => {
+            Step::Bootstrap(members)
+        }
+        Some(first) => Step::Wait(BootstrapWaitReason::ForBootstrapBy(first.clone())),
+        // This can't happen, because `responses` includes this node.
+        None => Step::Wait(BootstrapWaitReason::NotAFounder { name, address }),
+    }
+}
+
+/// Returns the founders that have not responded, each with the reason.
+fn unreachable_founders(responses: &[FounderResponse]) -> Vec<UnreachableFounder> {
+    responses
         .iter()
         .filter_map(|founder| {
             let reason = founder.status.as_ref().err()?;
@@ -315,56 +340,50 @@ fn next_step(
                 closed_address: is_stopped.then(|| founder.address.clone()),
             })
         })
-        .collect();
-    if !missing.is_empty() {
-        return Step::Wait(BootstrapWaitReason::ForFounders(missing));
-    }
+        .collect()
+}
 
+/// Builds the first membership from the `responses` of all founders. Fails if the nodes that have
+/// responded are not those in the configuration.
+fn initial_members(
+    own_id: NodeId,
+    responses: &[FounderResponse],
+) -> Result<BTreeMap<NodeId, Member>, BootstrapWaitReason> {
     let mut members = BTreeMap::new();
     for founder in responses {
-        // All founders have responded by now, so none is skipped.
+        // The caller has checked that all founders have responded, so none is skipped.
         let Ok(status) = &founder.status else {
             continue;
         };
         if status.member.name != founder.name {
-            return Step::Wait(BootstrapWaitReason::WrongName {
+            return Err(BootstrapWaitReason::WrongName {
                 address: founder.address.clone(),
                 wanted: founder.name.clone(),
                 found: status.member.name.clone(),
             });
         }
         // A single founder may have a wildcard address, because no other node dials it.
-        if responses.len() > 1
-            && let Err(wildcard) = check_address(&founder.name, &status.member.cluster_address)
-        {
-            return Step::Wait(BootstrapWaitReason::Wildcard(wildcard));
+        if responses.len() > 1 {
+            check_address(&founder.name, &status.member.cluster_address)
+                .map_err(BootstrapWaitReason::Wildcard)?;
         }
         members.insert(status.id, status.member.clone());
     }
 
-    // Two names for the same node would make the cluster smaller than configured, and this node
-    // must be among the members. It is unclear which founder is at fault, so wait for all of them.
-    if members.len() != responses.len() || !members.contains_key(&own_id) {
+    let has_duplicate_id = members.len() != responses.len();
+    let lacks_this_node = !members.contains_key(&own_id);
+    if has_duplicate_id || lacks_this_node {
+        // Some configured founder is still missing. It is unclear which one, so report that this
+        // node waits for all of them.
         let founders = responses.iter().map(|founder| UnreachableFounder {
             name: founder.name.clone(),
             reason: None,
             closed_address: None,
         });
-        return Step::Wait(BootstrapWaitReason::ForFounders(founders.collect()));
+        return Err(BootstrapWaitReason::ForFounders(founders.collect()));
     }
 
-    if let Some(reason) = find_root_key_mismatch(own_id, responses) {
-        return Step::Wait(reason);
-    }
-
-    match responses.iter().map(|founder| &founder.name).min() {
-        Some(first) if *first == name || trigger == BootstrapTrigger::Command => {
-            Step::Bootstrap(members)
-        }
-        Some(first) => Step::Wait(BootstrapWaitReason::ForFounder(first.clone())),
-        // This can't happen, because `responses` includes this node.
-        None => Step::Wait(BootstrapWaitReason::NotAFounder { name, address }),
-    }
+    Ok(members)
 }
 
 /// Looks for an initial member that lacks the root key that this node would bootstrap the cluster
@@ -460,6 +479,14 @@ mod tests {
         }
     }
 
+    fn fresh(name: &str, id: NodeId) -> FounderResponse {
+        founder_response(name, id, /* is_fresh */ true)
+    }
+
+    fn with_data(name: &str, id: NodeId) -> FounderResponse {
+        founder_response(name, id, /* is_fresh */ false)
+    }
+
     fn decide_at_start(settings: &Settings, own_id: NodeId, responses: &[FounderResponse]) -> Step {
         next_step(settings, own_id, responses, BootstrapTrigger::Start)
     }
@@ -476,7 +503,7 @@ mod tests {
     #[test]
     fn nodes_with_different_root_keys_do_not_bootstrap() {
         let response_with_keys = |name, id, keys: &[u8]| {
-            let mut founder = founder_response(name, id, true);
+            let mut founder = fresh(name, id);
             let status = founder.status.as_mut().expect("a response");
             status.root_keys = keys.iter().map(|byte| RootKeyId([*byte; 8])).collect();
             founder
@@ -501,11 +528,7 @@ mod tests {
 
     #[test]
     fn one_founder_with_a_cluster_id_prevents_a_new_cluster_without_the_command() {
-        let mut all = [
-            founder_response("a", 7, true),
-            founder_response("b", 8, true),
-            founder_response("c", 9, true),
-        ];
+        let mut all = [fresh("a", 7), fresh("b", 8), fresh("c", 9)];
         all[2].status.as_mut().expect("a response").expects_cluster = true;
         let expected = BootstrapWaitReason::ClusterExpected("c".to_owned());
         assert_eq!(
@@ -520,7 +543,7 @@ mod tests {
             matches!(step, Step::Bootstrap(_))
         };
         assert!(is_bootstrapped_by_command(&all));
-        for first in [founder_response("a", 7, false), silent("a")] {
+        for first in [with_data("a", 7), silent("a")] {
             all[0] = first;
             assert!(!is_bootstrapped_by_command(&all));
         }
@@ -528,49 +551,38 @@ mod tests {
 
     #[test]
     fn the_first_founder_founds_when_all_are_fresh() {
-        let all = [
-            founder_response("a", 7, true),
-            founder_response("b", 8, true),
-            founder_response("c", 9, true),
-        ];
+        let all = [fresh("a", 7), fresh("b", 8), fresh("c", 9)];
         let Step::Bootstrap(members) = decide_at_start(&settings("a"), 7, &all) else {
             panic!("the cluster can be founded");
         };
         assert_eq!(members.into_keys().collect::<Vec<_>>(), [7, 8, 9]);
-        let reason = Step::Wait(BootstrapWaitReason::ForFounder("a".to_owned()));
+        let reason = Step::Wait(BootstrapWaitReason::ForBootstrapBy("a".to_owned()));
         assert_eq!(decide_at_start(&settings("b"), 8, &all), reason);
     }
 
     #[test]
     fn no_bootstrap_while_a_founder_is_unreachable_or_has_data() {
-        for own in ["a", "b", "c"] {
-            let all = [
-                founder_response("a", 7, true),
-                silent("b"),
-                founder_response("c", 9, true),
-            ];
-            let all = if own == "b" {
-                [
-                    silent("a"),
-                    founder_response("b", 8, true),
-                    founder_response("c", 9, true),
-                ]
-            } else {
-                all
-            };
-            let step = decide_at_start(&settings(own), 7, &all);
+        // In each row, one other founder doesn't respond.
+        for (own, own_id, all) in [
+            ("a", 7, [fresh("a", 7), silent("b"), fresh("c", 9)]),
+            ("b", 8, [silent("a"), fresh("b", 8), fresh("c", 9)]),
+            ("c", 9, [fresh("a", 7), silent("b"), fresh("c", 9)]),
+        ] {
+            let step = decide_at_start(&settings(own), own_id, &all);
             let Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) = step else {
                 panic!("{own}: {step:?}");
             };
             let text = reason.to_string();
             assert!(text.contains(" (it has another root key): "), "{text}");
+        }
 
-            let all = [
-                founder_response("a", 7, own != "b"),
-                silent("b"),
-                founder_response("c", 9, own == "b"),
-            ];
-            let step = decide_at_start(&settings(own), 7, &all);
+        // A founder with data is reported even if another one doesn't respond.
+        for (own, own_id, all) in [
+            ("a", 7, [fresh("a", 7), silent("b"), with_data("c", 9)]),
+            ("b", 8, [with_data("a", 7), fresh("b", 8), silent("c")]),
+            ("c", 9, [with_data("a", 7), silent("b"), fresh("c", 9)]),
+        ] {
+            let step = decide_at_start(&settings(own), own_id, &all);
             let Step::Wait(reason @ BootstrapWaitReason::ClusterExists { .. }) = step else {
                 panic!("{own}: {step:?}");
             };
@@ -584,11 +596,7 @@ mod tests {
 
     #[test]
     fn names_and_nodes_must_be_as_configured() {
-        let mut wrong = [
-            founder_response("a", 7, true),
-            founder_response("b", 8, true),
-            founder_response("x", 9, true),
-        ];
+        let mut wrong = [fresh("a", 7), fresh("b", 8), fresh("x", 9)];
         "c".clone_into(&mut wrong[2].name);
         let step = decide_at_start(&settings("a"), 7, &wrong);
         assert!(
@@ -596,11 +604,7 @@ mod tests {
             "{step:?}"
         );
 
-        let twice = [
-            founder_response("a", 7, true),
-            founder_response("b", 8, true),
-            founder_response("c", 8, true),
-        ];
+        let twice = [fresh("a", 7), fresh("b", 8), fresh("c", 8)];
         let step = decide_at_start(&settings("a"), 7, &twice);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::ForFounders(_))),
@@ -608,11 +612,7 @@ mod tests {
         );
 
         let non_founder = settings("d");
-        let all = [
-            founder_response("a", 7, true),
-            founder_response("b", 8, true),
-            founder_response("c", 9, true),
-        ];
+        let all = [fresh("a", 7), fresh("b", 8), fresh("c", 9)];
         let step = decide_at_start(&non_founder, 10, &all);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::NotAFounder { .. })),
@@ -622,10 +622,7 @@ mod tests {
 
     #[test]
     fn no_cluster_is_founded_with_a_wildcard_address() {
-        let mut all = [
-            founder_response("a", 7, true),
-            founder_response("b", 8, true),
-        ];
+        let mut all = [fresh("a", 7), fresh("b", 8)];
         all[1]
             .status
             .as_mut()

@@ -18,8 +18,8 @@ use crate::membership::changes::{FormerVoters, MembershipError};
 /// How often a leader checks for a membership change that a former leader left unfinished.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Completes unfinished membership changes, including those of a takeover, whenever this node is
-/// the leader. Returns when Raft stops.
+/// Completes unfinished membership changes and planned promotions whenever this node is the leader.
+/// Returns when Raft stops.
 pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
     let mut view = membership.local.watch_view();
     loop {
@@ -34,6 +34,8 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
             }
         }
 
+        // After the loss of a site or the replacement of a member, some learners are meant to
+        // become voters once they have caught up. This call checks itself that this node leads.
         membership.promote_future_voters().await;
 
         // Wait for a new view. Its channel closes when Raft stops.
@@ -104,6 +106,8 @@ mod tests {
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+    /// Tests the two parts that the background task relies on: a new leader finds the joint
+    /// configuration, and `ReplaceAllVoters` ends it.
     #[tokio::test]
     async fn a_membership_change_left_by_a_former_leader_is_completed() {
         let folder = tempfile::tempdir().expect("a directory");
@@ -115,6 +119,7 @@ mod tests {
         } = storage;
         let id = handle.node_id();
         // Write the log of a node whose leader died after the first step of a membership change.
+        // The old and the new voters are both just this node, so that it is a majority alone.
         let voters = BTreeSet::from([id]);
         let nodes = BTreeMap::from([(id, Member::default())]);
         let entry = |index, configs| Entry {
@@ -145,14 +150,16 @@ mod tests {
             .await
             .expect("consensus");
         raft.trigger().elect().await.expect("an election");
+        // The new leader's blank entry follows the two memberships.
+        let blank_entry_index = 2;
         raft.wait(Some(TEST_TIMEOUT))
-            .applied_index_at_least(Some(2), "the node becomes the leader")
+            .applied_index_at_least(Some(blank_entry_index), "the node becomes the leader")
             .await
             .expect("a leader");
 
         assert_eq!(joint_config_target(&raft), Some(voters.clone()));
         let completion = ChangeMembers::ReplaceAllVoters(voters);
-        raft.change_membership(completion, false)
+        raft.change_membership(completion, /* retain */ false)
             .await
             .expect("the change completes");
         assert_eq!(joint_config_target(&raft), None);

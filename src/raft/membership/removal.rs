@@ -42,8 +42,9 @@ impl Membership {
             self.recovery.check_objections().await?;
         }
 
-        // Cancel a planned promotion or demotion of the member, so that the next leader doesn't
-        // keep the member if this removal is interrupted.
+        // If the replicated state lists the member for a promotion or demotion, take it off that
+        // list. If this removal is interrupted, the next leader completes the membership change,
+        // and would keep a listed member as a learner.
         self.announce_removal(member.id).await?;
 
         let ids = BTreeSet::from([member.id]);
@@ -75,7 +76,8 @@ impl Membership {
                         ..removal.clone()
                     };
                     let leader = NodeRef::new(id, &leader);
-                    // `as_write` lets the client's request report that it may have taken effect.
+                    // `as_write` records the call, so that after a failure the client is told that
+                    // the removal may still have happened.
                     return as_write(self.dialer.remove(leader, &removal, MEMBERSHIP_TIMEOUT))
                         .await;
                 }
@@ -92,8 +94,7 @@ impl Membership {
         Ok(log_id)
     }
 
-    /// Makes a member that was just removed stop serving, and records it if the member confirms
-    /// that.
+    /// Tells a removed member to stop serving. If the member confirms, records that it has stopped.
     async fn dismiss(&self, member: &MemberView) {
         if self.recovery.notify_of_removal(member).await {
             self.records.confirm_if_stopped(member.id).await;

@@ -77,10 +77,16 @@ impl Membership {
                 let has_wildcard = view
                     .member(name)
                     .is_some_and(|stored| is_wildcard(&stored.member.cluster_address));
-                if has_wildcard
-                    && view.is_leader()
-                    && let Err(error) = self.admit_as_leader(name, address, false).await
-                {
+                if !has_wildcard || !view.is_leader() {
+                    continue;
+                }
+
+                // Admitting an existing member again replaces its address. Without `as_voter`, a
+                // learner is not promoted.
+                let result = self
+                    .admit_as_leader(name, address, /* as_voter */ false)
+                    .await;
+                if let Err(error) = result {
                     tracing::debug!(%error, "failed to correct the address of member '{name}'; \
                                              will retry");
                 }

@@ -44,9 +44,8 @@ impl Recovery {
         self.has_rejected_leader.load(Ordering::Relaxed)
     }
 
-    /// Makes `member`, which this node has just removed as the leader, stop serving clients.
-    /// Returns whether another node has received the notification, and therefore `false` if
-    /// `member` is this node.
+    /// Tells `member` to stop serving clients. Called on the leader after it has removed `member`.
+    /// Returns whether a call has reached `member`, so `false` if `member` is this node.
     pub(crate) async fn notify_of_removal(&self, member: &MemberView) -> bool {
         if member.id == self.local.view().node_id {
             self.record_removal("it has committed its own removal");
@@ -77,13 +76,11 @@ impl Recovery {
 
     /// Asks the other members whether this node was removed, and records it if that is proven.
     async fn detect_removal(&self) {
-        if self.query_removal().await {
+        if self.most_voters_deny_membership().await {
             self.record_removal("a majority of the other members does not list it");
             return;
         }
 
-        // Ask the learners too: they may have been promoted, and have replaced all voters that this
-        // node knows.
         let view = self.local.view();
         let is_listed = view.members.iter().any(|member| member.id == view.node_id);
         // A node that has not joined yet is unknown to the members too, but was not removed.
@@ -91,8 +88,10 @@ impl Recovery {
             return;
         }
 
+        // Ask the learners too: they may have been promoted, and have replaced all voters that this
+        // node knows.
         let learners = view.other_members().filter(|member| !member.is_voter);
-        let responses = learners.map(|member| self.knows_of_removal(member));
+        let responses = learners.map(|member| self.denies_membership_with_newer_log(member));
         if join_all(responses).await.contains(&true) {
             self.record_removal("a member with a quorum and a newer log does not list it");
         }
@@ -100,7 +99,7 @@ impl Recovery {
 
     /// Returns whether `other` has a quorum, is ahead of this node's log, and doesn't list this
     /// node as a member.
-    async fn knows_of_removal(&self, other: &MemberView) -> bool {
+    async fn denies_membership_with_newer_log(&self, other: &MemberView) -> bool {
         let peers = &self.dialer;
         let last_index = self.local.last_log_id().map(|log_id| log_id.index);
         let status = peers
@@ -175,7 +174,7 @@ impl Recovery {
     ///
     /// The request for a read index only serves as a probe: every member, leader or not, refuses it
     /// with `NotMember` if it doesn't list the caller.
-    async fn query_removal(&self) -> bool {
+    async fn most_voters_deny_membership(&self) -> bool {
         let view = self.local.view();
         let mut responses: FuturesUnordered<_> = view
             .voters()

@@ -82,7 +82,7 @@ pub struct StoredClusterInfo {
     /// ID of the last log entry. When comparing nodes, the one with the highest ID has the most
     /// complete log.
     pub last: LogId,
-    /// The other members that the node knows, and whether each is a voter.
+    /// The other members that the node knows, as `(id, member, is_voter)`.
     pub others: Vec<(NodeId, Member, bool)>,
     /// Number of voters. This node is not necessarily one of them.
     pub(super) voters: usize,
@@ -127,7 +127,8 @@ pub enum RecoveryObjection {
     Majority(Vec<String>),
     /// The named member has applied log entries that the node lacks.
     NewerData(String),
-    /// A member objects to any step that can't be undone.
+    /// A member disagrees about the cluster's history. For example, it has committed entries that
+    /// the leader lacks, or has found a second cluster with the same ID.
     Member(MemberObjection),
     /// A member runs, but can't be asked.
     Rejecting(RejectingMember),
@@ -225,9 +226,8 @@ impl StoredClusterInfo {
             .map(|(voter, _)| voter.member.name.clone())
             .collect();
         if 2 * responding_voters.len() > self.voters {
-            return Ok(Some(RecoveryObjection::Majority(Vec::from_iter(
-                responding_voters,
-            ))));
+            let names = responding_voters.into_iter().collect();
+            return Ok(Some(RecoveryObjection::Majority(names)));
         }
 
         let newer = survey
@@ -240,7 +240,8 @@ impl StoredClusterInfo {
     }
 
     /// Queries each other member up to `attempts` times, at its stored and its configured address.
-    /// Also returns the members that run, but don't report their status.
+    /// Returns the responses, one for each address, and the members that run but don't report their
+    /// status.
     pub(super) async fn survey(
         &self,
         access: &MemberAccess<'_>,
@@ -258,8 +259,7 @@ impl StoredClusterInfo {
             is_voter: *is_voter,
             matched: None,
         });
-        // A member with another address in `cluster.members` is listed a second time, with that
-        // address.
+        // If `cluster.members` has another address for a member, query that address too.
         let moved = others.clone().filter_map(|mut other| {
             other.member.cluster_address = settings.other_address_of(&other.member)?.clone();
             Some(other)
@@ -267,7 +267,7 @@ impl StoredClusterInfo {
         let members = others.chain(moved).collect::<Vec<_>>();
 
         // A member may run although its status can't be queried, for example because it rejects
-        // this node's certificate. A separate probe tells such a member from a stopped one.
+        // this node's certificate. A separate probe distinguishes such a member from a stopped one.
         let probes = members.iter().map(|other| {
             dialer.is_running(other.id, &other.member.cluster_address, DESCRIBE_TIMEOUT)
         });
@@ -276,23 +276,29 @@ impl StoredClusterInfo {
             join_all(probes)
         );
 
-        let mut rejecting = Vec::new();
-        for ((other, response), is_running) in survey.responses.iter().zip(running) {
-            let responds_at_any_address =
-                survey.present().any(|(present, _)| present.id == other.id);
-            if let MemberResponse::Absent(reason) = response
-                && is_running
-                && !responds_at_any_address
-            {
-                rejecting.push(RejectingMember {
-                    name: other.member.name.clone(),
-                    reason: reason.text.clone(),
-                });
-            }
-        }
-
+        let rejecting = rejecting_members(&survey, running);
         Ok((survey, rejecting))
     }
+}
+
+/// Returns the members that run, but have not reported their status at any address. `running` has
+/// the result of the probe for each of `survey.responses`, in the same order.
+fn rejecting_members(survey: &MemberSurvey, running: Vec<bool>) -> Vec<RejectingMember> {
+    let has_reported = |id: NodeId| survey.present().any(|(member, _)| member.id == id);
+
+    let mut rejecting = Vec::new();
+    for ((other, response), is_running) in survey.responses.iter().zip(running) {
+        let MemberResponse::Absent(reason) = response else {
+            continue;
+        };
+        if is_running && !has_reported(other.id) {
+            rejecting.push(RejectingMember {
+                name: other.member.name.clone(),
+                reason: reason.text.clone(),
+            });
+        }
+    }
+    rejecting
 }
 
 fn create_dialer(

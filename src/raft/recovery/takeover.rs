@@ -11,13 +11,14 @@
 //! With `--force`, the preparation stores an identifier for each objection that it has found. The
 //! check at the start ignores those objections, but not new ones.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keswick_storage::{NodeId, ObjectionId, PreparedTakeover, Storage};
 use tokio::time::Instant;
 
-use crate::members::survey::MemberObjection;
+use crate::members::survey::{MemberObjection, MemberSurvey};
 use crate::recovery::single_node::{
     MemberAccess, RecoveryError, RejectingMember, StoredClusterInfo, Survivors,
 };
@@ -69,7 +70,8 @@ pub enum TakeoverObjection {
     /// A member runs, but can't be asked.
     #[error(transparent)]
     Rejecting(RejectingMember),
-    /// A member objects to any step that can't be undone.
+    /// A member disagrees about the cluster's history. For example, it has committed entries that
+    /// the leader lacks, or has found a second cluster with the same ID.
     #[error(transparent)]
     Member(MemberObjection),
 }
@@ -86,7 +88,8 @@ impl TakeoverObjection {
     }
 }
 
-/// An objection, and its identifier in a [`PreparedTakeover`].
+/// An objection, and its identifier in a [`PreparedTakeover`]. Related objections share an
+/// identifier, so that an override still applies if one turns into the other.
 type IdentifiedObjection = (TakeoverObjection, ObjectionId);
 
 impl StoredClusterInfo {
@@ -131,75 +134,81 @@ impl StoredClusterInfo {
         site: &BTreeSet<NodeId>,
         access: &MemberAccess<'_>,
     ) -> Result<Vec<IdentifiedObjection>, RecoveryError> {
-        use TakeoverObjection::{
-            Excluded, HasLeader, HasMajority, Member, NewerData, OtherSiteResponds, Rejecting,
-            Silent,
-        };
-
         let (survey, rejecting) = self.survey(access, TAKEOVER_ATTEMPTS).await?;
-        let mut objections = Vec::new();
-        match survey.objection() {
-            Some(MemberObjection::Excludes(name)) => {
-                objections.push((Excluded(name), ObjectionId::Excluded));
-            }
-            Some(other) => objections.push((Member(other), ObjectionId::Member)),
-            None => {}
-        }
-        // A member that runs but can't be asked gets the same identifier as a silent one, so that
-        // one override covers both cases.
-        for member in rejecting {
-            let identifier = ObjectionId::Silent(member.name.clone());
-            objections.push((Rejecting(member), identifier));
-        }
 
-        // If the other site has fewer than half of the voters, this site needs no takeover.
+        let mut objections = Vec::new();
+        objections.extend(survey.objection().map(identify_member_objection));
+        objections.extend(rejecting.into_iter().map(identify_rejecting_member));
+        objections.extend(self.majority_objection(site));
+        objections.extend(self.response_objections(&survey, site));
+        objections.extend(self.silence_objections(&survey, site));
+        Ok(objections)
+    }
+
+    /// Objects if the other site has fewer than half of the voters, so that this site needs no
+    /// takeover.
+    fn majority_objection(&self, site: &BTreeSet<NodeId>) -> Option<IdentifiedObjection> {
         let lost_voters = self
             .others
             .iter()
-            .filter(|(id, _, is_voter)| *is_voter && !site.contains(id));
-        if 2 * lost_voters.count() < self.voters {
-            objections.push((HasMajority, ObjectionId::Majority));
-        }
+            .filter(|(id, _, is_voter)| *is_voter && !site.contains(id))
+            .count();
+        let has_majority = 2 * lost_voters < self.voters;
+        has_majority.then_some((TakeoverObjection::HasMajority, ObjectionId::Majority))
+    }
 
-        // Members of the other site come first, and within each site those with the newest log.
+    /// Returns the objections that follow from the members' responses. Members of the other site
+    /// come first, and within each site those with the newest log.
+    fn response_objections(
+        &self,
+        survey: &MemberSurvey,
+        site: &BTreeSet<NodeId>,
+    ) -> Vec<IdentifiedObjection> {
         let mut present = survey.present().collect::<Vec<_>>();
-        present.sort_by_key(|(other, status)| {
-            (
-                site.contains(&other.id),
-                std::cmp::Reverse(status.last_log_id),
-            )
-        });
-        for (other, status) in &present {
+        present.sort_by_key(|(_, status)| Reverse(status.last_log_id));
+        let (own_site, other_site): (Vec<_>, Vec<_>) = present
+            .into_iter()
+            .partition(|(other, _)| site.contains(&other.id));
+
+        let mut objections = Vec::new();
+        for (other, status) in other_site.into_iter().chain(own_site) {
             let name = &other.member.name;
-            let term = status.last_log_id.map_or(0, |last| last.leader_id.term);
             let objection = if !site.contains(&other.id) {
-                OtherSiteResponds(name.clone())
+                TakeoverObjection::OtherSiteResponds(name.clone())
             } else if status.last_log_id > Some(self.last) {
-                NewerData(name.clone())
+                TakeoverObjection::NewerData(name.clone())
             } else if status.has_quorum {
-                HasLeader(name.clone())
+                TakeoverObjection::HasLeader(name.clone())
             } else {
                 continue;
             };
+
             // The term is part of the identifier, so that an override ends when the member follows
             // a new leader.
             let identifier = ObjectionId::Responds {
                 name: name.clone(),
-                term,
+                term: status.last_log_id.map_or(0, |last| last.leader_id.term),
             };
             objections.push((objection, identifier));
         }
+        objections
+    }
 
-        for (id, member, _) in &self.others {
-            if site.contains(id) && present.iter().all(|(other, _)| other.id != *id) {
-                objections.push((
-                    Silent(member.name.clone()),
-                    ObjectionId::Silent(member.name.clone()),
-                ));
-            }
-        }
-
-        Ok(objections)
+    /// Returns an objection for each member of the node's own `site` that has not responded.
+    fn silence_objections(
+        &self,
+        survey: &MemberSurvey,
+        site: &BTreeSet<NodeId>,
+    ) -> Vec<IdentifiedObjection> {
+        let has_responded = |id: NodeId| survey.present().any(|(other, _)| other.id == id);
+        self.others
+            .iter()
+            .filter(|(id, _, _)| site.contains(id) && !has_responded(*id))
+            .map(|(_, member, _)| {
+                let objection = TakeoverObjection::Silent(member.name.clone());
+                (objection, ObjectionId::Silent(member.name.clone()))
+            })
+            .collect()
     }
 
     /// Returns an objection that the operator has not overridden. Waits up to [`MEMBER_WAIT`] for
@@ -237,6 +246,22 @@ impl StoredClusterInfo {
             tokio::time::sleep(CHECK_PAUSE).await;
         }
     }
+}
+
+fn identify_member_objection(objection: MemberObjection) -> IdentifiedObjection {
+    match objection {
+        MemberObjection::Excludes(name) => {
+            (TakeoverObjection::Excluded(name), ObjectionId::Excluded)
+        }
+        other => (TakeoverObjection::Member(other), ObjectionId::Member),
+    }
+}
+
+/// Gives a member that runs but can't be asked the same identifier as a silent one, so that one
+/// override covers both cases.
+fn identify_rejecting_member(member: RejectingMember) -> IdentifiedObjection {
+    let identifier = ObjectionId::Silent(member.name.clone());
+    (TakeoverObjection::Rejecting(member), identifier)
 }
 
 /// Checks a `prepared` takeover at the start of its node. Returns the members to keep if the

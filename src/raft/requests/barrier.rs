@@ -5,6 +5,9 @@
 //! may have been acknowledged. The leader confirms its leadership with a quorum, and responds. The
 //! node then waits until it has applied the log up to that index. Concurrent callers share one
 //! execution, which is called a *round*.
+//!
+//! Two more steps matter after a start or an interruption. The node waits until it has verified
+//! that the leader's log matches its own, and then records its contact with the quorum.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -59,7 +62,7 @@ fn read_index_timeout(write_delay: &WriteDelay) -> Duration {
 }
 
 /// How often a newly started node checks whether it has verified its leader's log.
-const CONFIRM_PAUSE: Duration = Duration::from_millis(2);
+const VERIFICATION_PAUSE: Duration = Duration::from_millis(2);
 
 /// Tracks how far the key cache and the active policies have caught up with the Raft log.
 #[derive(Default)]
@@ -134,17 +137,18 @@ impl BarrierParts {
             until_applied(&self.storage, log_id.index, deadline).await?;
         }
 
-        self.until_confirmed(deadline).await?;
-        self.confirm_contact(began);
+        self.until_leader_log_is_verified(deadline).await?;
+        self.record_contact(began);
         Ok(())
     }
 
     /// Records that this node is in touch with the leader after its start or an interruption. The
-    /// node now has everything that was committed at time `began`.
+    /// node now has everything that was committed at `began`, a point in time on the clock of the
+    /// contact tracker.
     ///
     /// This is recorded only once the key cache and the policies have caught up. Otherwise the node
     /// would count as up to date while it still served a deleted key.
-    fn confirm_contact(&self, began: Duration) {
+    fn record_contact(&self, began: Duration) {
         // A node that has heard from a quorum recently already counts as up to date.
         if self.contact.is_continuous() {
             return;
@@ -160,7 +164,8 @@ impl BarrierParts {
         // Wait in a detached task, so that the callers of the barrier don't wait for the caches.
         drop(task::spawn(async move {
             if caches.until_caught_up(index, revision).await {
-                contact.record_confirmed(contact.now().saturating_sub(began));
+                let age = contact.now().saturating_sub(began);
+                contact.record_confirmed(age);
             }
         }));
     }
@@ -168,12 +173,12 @@ impl BarrierParts {
     /// Waits until the leader is known to have all entries that this node has committed. This takes
     /// a few messages after startup. Until then, the local state may have diverged from the
     /// cluster's history.
-    async fn until_confirmed(&self, deadline: Instant) -> Result<(), ClusterError> {
+    async fn until_leader_log_is_verified(&self, deadline: Instant) -> Result<(), ClusterError> {
         while !self.view.borrow().is_leader() && !self.contact.has_matched_leader() {
-            if Instant::now() + CONFIRM_PAUSE > deadline {
+            if Instant::now() + VERIFICATION_PAUSE > deadline {
                 return Err(ClusterError::TimedOut);
             }
-            tokio::time::sleep(CONFIRM_PAUSE).await;
+            tokio::time::sleep(VERIFICATION_PAUSE).await;
         }
 
         self.leader_rejection.check()

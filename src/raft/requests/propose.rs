@@ -28,6 +28,7 @@ use crate::requests::barrier::{check_leader_not_behind, until_applied};
 use crate::requests::messages::{CommittedBatch, are_revocations};
 use crate::requests::retry::LeaderRetryPolicy;
 use crate::stats::RaftStats;
+use crate::view::ClusterView;
 
 /// Proposes changes to the cluster.
 pub struct Writes {
@@ -145,7 +146,9 @@ impl Writes {
         proposals: Vec<Proposal>,
     ) -> Result<Vec<Outcome>, ProposeError> {
         self.recovery.check_leader()?;
-        // After a start, `check_writable` must know whether a second cluster has the same ID.
+        // A disaster recovery can leave two clusters with the same ID, in which case
+        // `check_writable` blocks changes. After a start, wait until this node has looked for such
+        // a duplicate cluster.
         self.recovery.until_duplicates_are_known().await;
         // Check on followers too: with a full disk, a follower couldn't apply what the leader
         // commits.
@@ -160,57 +163,75 @@ impl Writes {
             let view = self.local.view();
             // Without a leader nothing is sent, so there is no attempt to record.
             let attempt = view.leader.is_some().then(Write::begin);
-            let result = match &view.leader {
-                Some((id, _)) if *id == view.node_id => {
-                    self.propose_as_leader(proposals.clone(), time_left).await
-                }
-                Some(leader) => {
-                    self.write(proposals.clone(), Some(leader.clone()), time_left)
-                        .await
-                }
-                None => Err(self.local.no_leader_error().into()),
-            };
+            let result = self.send_to_leader(&view, &proposals, time_left).await;
 
             let error = match result {
                 Ok(committed) => {
-                    self.retry_policy.reset_failures();
-                    let storage = &self.local.storage;
-                    let index = committed.log_id.index;
-                    // What this node had applied before the request must precede the new entry.
-                    // Otherwise the leader runs on an older copy of its data directory.
-                    check_leader_not_behind(applied, index.saturating_sub(1))?;
-
-                    // All attempts have the same request IDs, and therefore the same outcomes.
-                    let is_rejected = |outcome| matches!(outcome, &Outcome::Rejected(_));
-                    let has_effect = !committed.outcomes.iter().all(is_rejected);
-                    for attempt in unsettled.into_iter().chain(attempt) {
-                        attempt.settle(has_effect);
-                    }
-
-                    until_applied(storage, index, deadline).await?;
+                    let attempts = unsettled.into_iter().chain(attempt);
+                    self.settle_and_apply(&committed, attempts, applied, deadline)
+                        .await?;
                     return Ok(committed.outcomes);
                 }
                 Err(ProposeError::Cluster(error)) => error,
                 Err(other) => return Err(other),
             };
 
-            // Settle the attempt as having no effect if the error proves that nothing was written.
-            // A lack of space proves that only before the deadline. Afterwards, `DiskFull` is just
-            // a guess at why the attempt has timed out.
-            let lacks_space = Instant::now() < deadline
-                && matches!(
-                    error,
-                    ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_)
-                );
-            if let Some(attempt) = attempt {
-                if lacks_space || is_refusal(&error) {
-                    attempt.settle(false);
-                } else {
-                    unsettled.push(attempt);
-                }
+            let is_unwritten = is_certainly_unwritten(&error, deadline);
+            match attempt {
+                Some(attempt) if is_unwritten => attempt.settle(/* has_effect */ false),
+                Some(attempt) => unsettled.push(attempt),
+                None => {}
             }
             self.retry_policy.wait_before_retry(error, deadline).await?;
         }
+    }
+
+    /// Makes one attempt to commit `proposals` through the leader in `view`, which may be this
+    /// node.
+    async fn send_to_leader(
+        &self,
+        view: &ClusterView,
+        proposals: &[Proposal],
+        timeout: Duration,
+    ) -> Result<CommittedBatch, ProposeError> {
+        match &view.leader {
+            Some((id, _)) if *id == view.node_id => {
+                self.propose_as_leader(proposals.to_vec(), timeout).await
+            }
+            Some(leader) => {
+                self.write(proposals.to_vec(), Some(leader.clone()), timeout)
+                    .await
+            }
+            None => Err(self.local.no_leader_error().into()),
+        }
+    }
+
+    /// Settles all `attempts` of a request that is now `committed`, and waits until this node has
+    /// applied its entry. `applied_before` is the index that this node had applied before the
+    /// request.
+    async fn settle_and_apply(
+        &self,
+        committed: &CommittedBatch,
+        attempts: impl Iterator<Item = Write>,
+        applied_before: u64,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        self.retry_policy.reset_failures();
+        let index = committed.log_id.index;
+        // The new entry must follow what this node had applied. Otherwise the leader runs on an
+        // older copy of its data directory.
+        check_leader_not_behind(applied_before, index.saturating_sub(1))?;
+
+        // All attempts have the same request IDs, and therefore the same outcomes.
+        let has_effect = committed
+            .outcomes
+            .iter()
+            .any(|outcome| !matches!(outcome, Outcome::Rejected(_)));
+        for attempt in attempts {
+            attempt.settle(has_effect);
+        }
+
+        until_applied(&self.local.storage, index, deadline).await
     }
 
     /// Checks that this node may write `proposals`. Fails if its disk hangs or lacks the space, or
@@ -275,6 +296,8 @@ impl Writes {
         leader: Option<(NodeId, Member)>,
         timeout: Duration,
     ) -> Result<CommittedBatch, ProposeError> {
+        // Removing or restoring a key moves all of its versions to other records, so a small
+        // proposal can change many megabytes. The proposer limits that amount per log entry.
         let moved_bytes = self.local.with_state(|state| {
             proposals
                 .iter()
@@ -291,6 +314,17 @@ impl Writes {
             Err(_elapsed) => Err(self.local.timeout_error().into()),
         }
     }
+}
+
+/// Returns whether `error` proves that an attempt has written nothing to a log.
+fn is_certainly_unwritten(error: &ClusterError, deadline: Instant) -> bool {
+    // After the deadline, `DiskFull` is no proof, but a guess at why the attempt has timed out.
+    let is_before_deadline = Instant::now() < deadline;
+    let is_disk_error = matches!(
+        error,
+        ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_)
+    );
+    (is_before_deadline && is_disk_error) || is_refusal(error)
 }
 
 /// Wraps each operation in a proposal with a new request ID.

@@ -58,6 +58,8 @@ impl Reads {
     /// Returns whether this node's copy of the state may be stale. If so, every read must first
     /// catch up with the leader.
     pub fn is_stale(&self) -> bool {
+        // A node refuses the leader's entries if their logs diverge, or if a disaster recovery has
+        // excluded it. Its state then receives no more changes.
         self.recovery.refuses_leader() || self.has_lost_contact()
     }
 
@@ -75,12 +77,12 @@ impl Reads {
 
         // This node's member record may allow less time than its setting. Reading the record is
         // slower, so skip it for an age that is always allowed.
-        age > UNRECORDED_STALE_READS && age > self.stale_reads_max()
+        age > UNRECORDED_STALE_READS && age > self.effective_stale_reads()
     }
 
     /// Returns this node's `cluster.stale_reads`, or the time that the other members expect if that
     /// is shorter.
-    fn stale_reads_max(&self) -> Duration {
+    fn effective_stale_reads(&self) -> Duration {
         let configured = self.local.settings.stale_reads_max;
         // Below this feature level, the cluster keeps no member records.
         if self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL {
@@ -101,8 +103,9 @@ impl Reads {
         let age = self.local.contact_age()?;
         let settings = self.local.settings();
         let needs_quorum = self.local.with_state(State::key_location) != KeyLocation::Elsewhere;
-        (needs_quorum && age > settings.election_timeout_max())
-            .then(|| self.stale_reads_max().saturating_sub(age))
+        let has_lost_quorum = age > settings.election_timeout_max();
+        let time_left = || self.effective_stale_reads().saturating_sub(age);
+        (needs_quorum && has_lost_quorum).then(time_left)
     }
 
     /// Describes when this node will stop serving keys. Returns `None` if it has no such deadline,

@@ -220,6 +220,42 @@ impl CleanupProgress {
         }
     }
 
+    /// Does the cleanup that is due. Returns the pause before the next round, or `None` if this
+    /// node is stopping.
+    async fn run_round(&mut self, old_records: &OldRecords) -> Option<Duration> {
+        let storage = &old_records.local.storage;
+        let location = old_records
+            .local
+            .with_state(|state| storage.old_records(state));
+        if location == OldRecordLocation::Nowhere && self.logs_success_when_clean {
+            self.logs_success_when_clean = false;
+            tracing::info!("old records have been removed from the disk of this node");
+        }
+
+        let purpose = match location {
+            OldRecordLocation::InDatabase => Purpose::Erase,
+            _ if self.shrinking.is_due(storage) => Purpose::Shrink,
+            OldRecordLocation::InOtherFiles(paths) => {
+                // Only the operator can remove these files, so warn about them.
+                self.logs_success_when_clean = true;
+                prune_leftovers(old_records).await;
+                return Some(self.record_failure(Purpose::Erase, &CleanupError::Leftovers(paths)));
+            }
+            OldRecordLocation::Nowhere => {
+                self.reset_retries();
+                return Some(OLD_RECORDS_INTERVAL);
+            }
+        };
+
+        match self.rewrite_if_possible(old_records, purpose).await {
+            Ok(()) => Some(OLD_RECORDS_INTERVAL),
+            Err(
+                CleanupError::Stopping | CleanupError::Renewal(RenewalError::Db(DbError::Closed)),
+            ) => None,
+            Err(error) => Some(self.record_failure(purpose, &error)),
+        }
+    }
+
     /// Rewrites the database, unless this node can't do so now or has to wait for its turn.
     async fn rewrite_if_possible(
         &mut self,
@@ -268,49 +304,8 @@ impl CleanupProgress {
 /// Background task that erases obsolete records from the disk after each root key rotation or key
 /// purge, and shrinks the database. Exits when the storage is closed.
 pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
-    let storage = &old_records.local.storage;
     let mut progress = CleanupProgress::new();
-
-    loop {
-        let location = old_records
-            .local
-            .with_state(|state| storage.old_records(state));
-        if location == OldRecordLocation::Nowhere && progress.logs_success_when_clean {
-            progress.logs_success_when_clean = false;
-            tracing::info!("old records have been removed from the disk of this node");
-        }
-
-        let purpose = if location == OldRecordLocation::InDatabase {
-            Some(Purpose::Erase)
-        } else {
-            progress
-                .shrinking
-                .is_due(storage)
-                .then_some(Purpose::Shrink)
-        };
-        let outcome = if let Some(purpose) = purpose {
-            progress.rewrite_if_possible(&old_records, purpose).await
-        } else if let OldRecordLocation::InOtherFiles(paths) = location {
-            // The database is clean, but other files still hold old records.
-            progress.logs_success_when_clean = true;
-            prune_leftovers(&old_records).await;
-            Err(CleanupError::Leftovers(paths))
-        } else {
-            progress.reset_retries();
-            Ok(())
-        };
-
-        let pause = match outcome {
-            Ok(()) => OLD_RECORDS_INTERVAL,
-            Err(
-                CleanupError::Stopping | CleanupError::Renewal(RenewalError::Db(DbError::Closed)),
-            ) => {
-                return;
-            }
-            // Without a rewrite, the error is about old records in other files.
-            Err(error) => progress.record_failure(purpose.unwrap_or(Purpose::Erase), &error),
-        };
-
+    while let Some(pause) = progress.run_round(&old_records).await {
         // Add jitter, so that two nodes that started at the same time don't collide again.
         tokio::time::sleep(pause + random_up_to(pause)).await;
     }
@@ -415,25 +410,31 @@ struct PeerRewriteStatus {
 }
 
 impl PeerRewriteStatus {
-    fn new(member: &MemberView, status: Option<&NodeDescription>, epoch: Option<Epoch>) -> Self {
+    fn new(
+        member: &MemberView,
+        status: Option<&NodeDescription>,
+        current_epoch: Option<Epoch>,
+    ) -> Self {
+        // A member with a clean disk reports the current epoch, and any other member 0 or an
+        // earlier epoch. An older release reports `None`.
         let clean_epoch = status.and_then(|status| status.clean_epoch);
         Self {
             is_voter: member.is_voter,
             responds: status.is_some(),
             renews_database: status.is_some_and(|status| status.renews_database),
-            has_old_records: clean_epoch.is_some() && clean_epoch != epoch,
+            has_old_records: clean_epoch.is_some() && clean_epoch != current_epoch,
         }
     }
 }
 
 async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
-    let epoch = old_records
+    let current_epoch = old_records
         .local
         .with_state(|state| state.current_root().map(|root| root.epoch));
     let statuses = old_records.members.query_members().await;
     statuses
         .iter()
-        .map(|(member, status)| PeerRewriteStatus::new(member, status.as_ref(), epoch))
+        .map(|(member, status)| PeerRewriteStatus::new(member, status.as_ref(), current_epoch))
         .collect()
 }
 

@@ -52,7 +52,7 @@ pub(crate) use tcp::TcpConnector;
 /// tests.
 pub(crate) trait DialAddressMapper: Send + Sync + 'static {
     /// Returns the `host:port` to dial for the node at `address`.
-    fn route(&self, address: &str) -> String;
+    fn dial_address(&self, address: &str) -> String;
 
     /// Returns the address of `member`. This is its stored address, unless that is a wildcard such
     /// as `0.0.0.0` and the configuration has one that can be dialed.

@@ -87,8 +87,8 @@ pub(crate) struct Network {
     contact: Arc<QuorumContactTracker>,
     /// Records the members that have lost log entries after acknowledging them.
     log_loss: Arc<LogLossTracker>,
-    /// Duration of recent disk writes, by which timeouts are extended. A call that makes another
-    /// node write is recorded as a write too.
+    /// Duration of recent disk writes, by which timeouts are extended. Also records how long those
+    /// calls take in which the peer writes to its disk.
     write_delay: WriteDelay,
 }
 
@@ -133,13 +133,13 @@ pub(crate) struct NodeClient {
     log_loss: Arc<LogLossTracker>,
     applied: Published<AppliedState>,
     write_delay: WriteDelay,
-    /// Whether this client has made a call. openraft creates a client for each read barrier, so a
-    /// first call without entries counts as the call of a barrier.
+    /// Whether this client has made a call. Used to recognize the heartbeat of a read barrier,
+    /// which openraft sends as the first call of a new client.
     has_called: bool,
     /// Speeds up a new leader's search for the end of the member's log.
-    search: SearchInterrupter,
+    search_interrupter: SearchInterrupter,
     /// Keeps a member with a full disk from being offered the same entries forever.
-    stall: StallInterrupter,
+    stall_interrupter: StallInterrupter,
 }
 
 /// In-memory replication status of another node, kept until the process exits.
@@ -155,8 +155,9 @@ struct PeerReplicationStatus {
     first_call: Option<(Vote, Instant)>,
     /// The vote of this leader under which the peer was found to lack committed entries.
     lagging_under: Option<Vote>,
-    /// Counts the calls of read barriers that are in flight. Each call holds a clone of this token,
-    /// so the count is its reference count minus one.
+    /// Counts the heartbeats of read barriers that are in flight, so that their number can be
+    /// limited. Each heartbeat holds a clone of this token, so the count is its reference count
+    /// minus one.
     barrier_token: Arc<()>,
 }
 
@@ -167,6 +168,19 @@ impl PeerReplicationStatus {
         self.acknowledged
             .filter(|(known, _)| known == vote)
             .map(|(_, log_id)| log_id)
+    }
+
+    /// Returns the time of the first call to the peer during the leadership identified by `vote`.
+    /// If there was none yet, records the current time.
+    fn first_call_at(&mut self, vote: Vote) -> Instant {
+        match self.first_call {
+            Some((call_vote, time)) if call_vote == vote => time,
+            _ => {
+                let now = Instant::now();
+                self.first_call = Some((vote, now));
+                now
+            }
+        }
     }
 }
 
@@ -195,8 +209,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             applied: self.applied.clone(),
             write_delay: self.write_delay.clone(),
             has_called: false,
-            search: SearchInterrupter::default(),
-            stall: StallInterrupter::default(),
+            search_interrupter: SearchInterrupter::default(),
+            stall_interrupter: StallInterrupter::default(),
             own: self.dialer.own_id(),
             name: node.name.clone(),
             status: Arc::clone(self.peers.entry(target).or_default()),
@@ -217,40 +231,21 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        // If this is the call of a read barrier, it counts as in flight until the token is dropped.
+        // A read barrier ends when a majority has responded, so its heartbeats would pile up at a
+        // slow member. Fail if too many are in flight. This one counts until the token is dropped.
         let _barrier_token = self
             .count_barrier_call(&request)
             .map_err(RPCError::Unreachable)?;
 
-        // A new leader assumes that the member has all committed entries, and takes two shortcuts
-        // to avoid sending them again. It stops doing so once the member turns out to lag behind.
-        let is_lagging = self.peer_state().lagging_under == Some(request.vote);
-        let acknowledged = self.peer_state().last_acknowledged(&request.vote);
-
-        // openraft bisects the log to find where the member's log ends. If this request only
-        // resends more committed entries, fail it, so that openraft tries later entries.
-        if !is_lagging && let Err(error) = self.search.check(&request, acknowledged) {
-            // Unlike `Unreachable`, this error makes openraft choose the next entries without a
-            // backoff.
-            return Err(RPCError::Network(NetworkError::new(&error)));
+        if let Some(response) = self.skip_committed_entries(&request, &option).await? {
+            return Ok(response);
         }
-
-        // Try the request without the committed entries at its beginning.
-        if !is_lagging && let Some(shorter) = without_committed_entries(&request) {
-            match self.send_entries(&shorter, &option).await? {
-                // The member lacks the omitted entries, so send the whole request below.
-                AppendEntriesResponse::Conflict => {
-                    self.peer_state().lagging_under = Some(request.vote);
-                }
-                response => return Ok(response),
-            }
-        }
-
         let response = self.send_entries(&request, &option).await?;
+
         // If a member with a full disk keeps refusing the same entries, return an error instead of
         // its response. openraft then builds a new request from the current log.
         let log_end = self.history.sizes().end();
-        self.stall
+        self.stall_interrupter
             .check(&request, &response, log_end)
             .map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         Ok(response)
@@ -302,7 +297,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<NodeId>, SnapshotFailure> {
-        let limit = SNAPSHOT_SEND_TIMEOUT
+        let timeout = SNAPSHOT_SEND_TIMEOUT
             + Duration::from_secs(snapshot.snapshot.bytes() / SNAPSHOT_SPEED_MIN);
         let last_log_id = snapshot.meta.last_log_id;
         // Send the list of the leaders that wrote the snapshot's entries. The member uses it to
@@ -311,13 +306,18 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             self.history.leaders_up_to(last_log_id)
         });
 
-        let call = self.links.snapshots.call(limit, limit, |channel| async {
-            let parts = snapshot::parts(self.blocking.clone(), &vote, &snapshot, &leaders);
-            let parts = ReceiverStream::new(parts);
-            client(channel)
-                .install_snapshot(self.request(parts, limit))
-                .await
-        });
+        // Opening the connection has no shorter limit of its own.
+        let connect_timeout = timeout;
+        let call = self
+            .links
+            .snapshots
+            .call(connect_timeout, timeout, |channel| async {
+                let parts = snapshot::parts(self.blocking.clone(), &vote, &snapshot, &leaders);
+                let parts = ReceiverStream::new(parts);
+                client(channel)
+                    .install_snapshot(self.request(parts, timeout))
+                    .await
+            });
         let response = tokio::select! {
             response = call => response,
             closed = cancel => return Err(closed.into()),
@@ -343,6 +343,43 @@ impl NodeClient {
     fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
         // Ignore poisoning: no operation leaves the value half-updated.
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Avoids sending committed entries that the member probably has, while a new leader searches
+    /// for the end of the member's log (see [`committed_entries`]).
+    ///
+    /// Returns the response for openraft, or `None` if the whole `request` must be sent.
+    async fn skip_committed_entries(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Result<Option<AppendEntriesResponse<NodeId>>, Failure> {
+        let is_lagging = self.peer_state().lagging_under == Some(request.vote);
+        let acknowledged = self.peer_state().last_acknowledged(&request.vote);
+        if is_lagging {
+            return Ok(None);
+        }
+
+        // Drop the whole request if it merely continues after entries that the member has just
+        // acknowledged. After an error, openraft resumes its search further ahead in the log.
+        // `Network`, unlike `Unreachable`, causes no backoff.
+        if let Err(error) = self.search_interrupter.check(request, acknowledged) {
+            return Err(RPCError::Network(NetworkError::new(&error)));
+        }
+
+        // Otherwise send only the end of the request. If the member accepts the end, it also has
+        // the omitted entries.
+        let Some(shorter) = without_committed_entries(request) else {
+            return Ok(None);
+        };
+        match self.send_entries(&shorter, option).await? {
+            // The member lacks the omitted entries. Skip nothing more during this leadership.
+            AppendEntriesResponse::Conflict => {
+                self.peer_state().lagging_under = Some(request.vote);
+                Ok(None)
+            }
+            response => Ok(Some(response)),
+        }
     }
 
     /// Records a granted vote, and fails if another voter objects to this node's election. If this
@@ -407,9 +444,12 @@ impl NodeClient {
         }
     }
 
-    /// Wraps `message` in a request. Its header states how many nodes this node knows to be
-    /// excluded by disaster recoveries, so that the receiver can recognize calls from an abandoned
-    /// cluster.
+    /// Wraps `message` in a request, with a header that counts the nodes that this cluster has
+    /// excluded.
+    ///
+    /// A disaster recovery continues a cluster without its lost members, and *excludes* them. If
+    /// those members live on as a cluster, their count is lower, so a receiver can reject their
+    /// calls.
     fn request<T>(&self, message: T, timeout: Duration) -> tonic::Request<T> {
         let mut request = request_with_timeout(message, timeout);
         recovery_header::insert(&mut request, self.own, &self.applied.load());
@@ -430,8 +470,9 @@ impl NodeClient {
         }
     }
 
-    /// Makes a call within [`call_timeout`]. Waits only briefly for a new connection, which keeps
-    /// opening in the background, so that heartbeats fall back to an old connection in time.
+    /// Makes a call within [`call_timeout`]. Waits for a connection only until openraft's shorter
+    /// soft time limit. A connection that takes longer keeps opening in the background, for later
+    /// calls.
     async fn call<T, F>(
         &self,
         action: RPCTypes,
@@ -441,12 +482,12 @@ impl NodeClient {
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
-        // openraft's soft time limit is used as the timeout for opening a connection.
+        let connect_timeout = option.soft_ttl();
         let rpc = |channel| rpc(client(channel));
         let call = self
             .links
             .calls
-            .call(option.soft_ttl(), call_timeout(option), rpc);
+            .call(connect_timeout, call_timeout(option), rpc);
 
         call.await.map_err(|error| match error {
             CallError::TimedOut(timeout) => RPCError::Timeout(Timeout {

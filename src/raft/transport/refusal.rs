@@ -2,7 +2,8 @@
 //! details.
 //!
 //! A [`Refusal`] is that encoded kind together with a text. It shows that the other node has
-//! handled the call, whereas the status of a transport failure has no details.
+//! handled the call, whereas the status of a transport failure has no details. An *absence* is the
+//! reason why a node is unavailable, such as being sealed.
 
 use bytes::Bytes;
 use keswick_wire::released_texts::absence_of_refusal;
@@ -78,13 +79,13 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
         }
     };
 
-    // For the first four errors, send only the node names, from which the receiver builds its own
-    // error. The receiver also puts its own explanation in front of a local failure.
     let text = match error {
+        // These errors carry node names, from which the receiver builds its own error.
         ClusterError::DiskFull(names)
         | ClusterError::DiskFullForRevocation(names)
         | ClusterError::DirectoryLost(names)
         | ClusterError::Duplicated(names) => names,
+        // The receiver puts its own explanation in front of this text.
         ClusterError::Local(failure) => failure.text_for_peer(),
         error => error.to_string(),
     };
@@ -164,10 +165,9 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
             return ClusterError::LeaderUnreachable(reason.clone());
         }
     };
-    // Without a refusal, only the message is known. `absence_of_refusal` derives the cause from it,
-    // for example that the node is sealed.
+    // A status without details has only its message, from which the reason is derived.
     let Some((kind, text)) = refusal_of(status) else {
-        return ClusterError::LeaderUnreachable(absence_of_refusal(status.message().to_owned()));
+        return unreachable_error(status.message().to_owned());
     };
 
     match kind {
@@ -190,8 +190,15 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
         | Kind::NoSuchMember
         | Kind::Conflict
         | Kind::Unreachable
-        | Kind::Unspecified => ClusterError::LeaderUnreachable(absence_of_refusal(text)),
+        | Kind::Unspecified => unreachable_error(text),
     }
+}
+
+/// Returns the error for an unavailable node. Recognizes known causes in the node's `message`, for
+/// example that the node is sealed.
+fn unreachable_error(message: String) -> ClusterError {
+    let reason = absence_of_refusal(message);
+    ClusterError::LeaderUnreachable(reason)
 }
 
 /// Converts a failed membership call into a `MembershipError`. Falls back to [`cluster_error`] for

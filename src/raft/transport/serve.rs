@@ -191,32 +191,34 @@ impl NodeServer {
             .ok_or_else(wrong_sender)
     }
 
-    /// Returns the caller of a Raft call like [`Self::peer`].
+    /// Returns the caller of a Raft call like [`Self::peer`]. Also rejects a non-member that has
+    /// seen fewer exclusions than this node.
     ///
     /// The members that a disaster recovery has excluded may live on as a cluster, and add new
-    /// nodes, whose IDs are not excluded. Fails for such a node too. Its request header reports a
-    /// lower count of excluded nodes than this node has.
+    /// nodes, whose IDs are not excluded. Such a node is recognized by its lower count of
+    /// exclusions, which each Raft call states in a header.
     fn raft_peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         let peer = self.peer(request)?;
-        let own_count = self.storage.applied().load().state.excluded_count();
-        if own_count == 0 {
+        let own_exclusions = self.storage.applied().load().state.excluded_count();
+        // Without a disaster recovery, there is no second cluster to keep out.
+        if own_exclusions == 0 {
             return Ok(peer);
         }
         let Err(not_member) = self.ensure_member(peer.node) else {
             return Ok(peer);
         };
 
-        // An unknown caller may also be a legitimate leader that joined while this node was
-        // unreachable. Its header states how many exclusions it has seen.
         let has_recent_quorum = || self.contact.is_continuous();
         match recovery_header::read(request) {
-            Some(caller_count) if caller_count < own_count => {
+            Some(exclusions) if exclusions < own_exclusions => {
                 Err(error_status(ClusterError::Excluded))
             }
-            // Older releases don't send the header, so the caller may be either. Reject it if this
-            // node is in contact with a quorum, and therefore needs no other leader.
+            // The caller has joined this cluster while this node was unreachable.
+            Some(_) => Ok(peer),
+            // Older releases don't send the header, so the caller may belong to either cluster.
+            // Accept it only if this node has no quorum, and may therefore need a new leader.
             None if has_recent_quorum() => Err(not_member),
-            _ => Ok(peer),
+            None => Ok(peer),
         }
     }
 
@@ -294,8 +296,8 @@ impl NodeServer {
     ///
     /// - Blank entries and memberships are always written. A new leader serves nothing until its
     ///   blank entry is committed.
-    /// - Commands of former leaders and revocations are written if they fit into the reserve. So
-    ///   are all commands in front of them, because the log can't have gaps.
+    /// - Revocations, and commands that former leaders wrote, are written if they fit into the
+    ///   reserve. So are all commands in front of them, because the log can't have gaps.
     async fn first_entry_without_space(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -311,21 +313,22 @@ impl NodeServer {
             is_new && matches!(entry.payload, EntryPayload::Normal(_))
         };
         let entries = &request.entries;
-        let first_command = entries.iter().position(is_new_command)?;
+        let first_new_command = entries.iter().position(is_new_command)?;
 
-        // The urgent entries are the first `urgent_count` of the request.
-        let urgent_count =
+        // Find the position after the last urgent command. All entries before it may use the
+        // reserve.
+        let urgent_end =
             count_former_leader_entries(request).max(count_through_last_revocation(request));
-        if urgent_count <= first_command {
-            return Some(first_command);
+        if urgent_end <= first_new_command {
+            return Some(first_new_command);
         }
-        let urgent = &entries[first_command..urgent_count];
+        let urgent = &entries[first_new_command..urgent_end];
         if !self.storage.has_reserve_for(urgent).await {
-            return Some(first_command);
+            return Some(first_new_command);
         }
 
         // The urgent entries fit, so only a command after them is dropped.
-        (urgent_count..entries.len()).find(|position| is_new_command(&entries[*position]))
+        (urgent_end..entries.len()).find(|position| is_new_command(&entries[*position]))
     }
 
     /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft

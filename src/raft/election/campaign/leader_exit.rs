@@ -109,17 +109,18 @@ impl CampaignController {
             return ElectionStep::Wait(campaign_at - Instant::now());
         }
 
-        // Failed pre-votes are not counted on this path, see below.
+        // After several refused pre-votes, a node campaigns even if the voters can't connect to it.
+        // Refusals don't count towards that here, because they are expected: the voters may not
+        // have noticed the exit yet, or may run an older release.
         let refusals = 0;
         match self
             .campaign_after_pre_vote(electorate, vote, refusals)
             .await
         {
-            // Don't count the refusal: the voters may not have noticed the exit yet, or may run an
-            // older release. Wait as long as has passed since the exit, which doubles the pause
-            // with each attempt.
+            // Before the next attempt, wait as long as has passed since the exit, which doubles the
+            // pause each time.
             ElectionStep::Refused => {
-                let pause = exit.noticed_at.elapsed().min(self.0.timing.lease / 4);
+                let pause = exit.noticed_at.elapsed().min(self.0.timing.short_pause());
                 ElectionStep::Wait(pause)
             }
             step => step,
@@ -127,11 +128,12 @@ impl CampaignController {
     }
 
     /// Makes Raft forget a leader that has exited, by moving it to the next term, because openraft
-    /// grants no vote during the lease. Does nothing if no exit was observed or the lease is over.
+    /// grants no vote during the lease. Does nothing if no exit was observed or if the leader has
+    /// been silent for so long that openraft's lease has run out by itself.
     pub(super) async fn forget_exited_leader(&self) -> Result<(), ClusterError> {
         let vote = self.0.raft.metrics().borrow().vote;
-        let has_lease = self.time_since_leader_contact() < self.0.timing.lease;
-        if has_lease && self.has_leader_exited(vote) {
+        let is_within_lease_time = self.time_since_leader_contact() < self.0.timing.lease;
+        if is_within_lease_time && self.has_leader_exited(vote) {
             self.forget_leader_of(vote.leader_id.term + 1).await
         } else {
             Ok(())

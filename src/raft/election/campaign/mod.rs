@@ -69,6 +69,23 @@ pub(crate) struct Timing {
     pub(crate) election_timeout: Duration,
 }
 
+impl Timing {
+    /// Returns the pause before the election loop looks again at a situation that is changing.
+    fn short_pause(self) -> Duration {
+        self.lease / 4
+    }
+
+    /// Returns the longest pause between two failed pre-votes.
+    fn pre_vote_pause_max(self) -> Duration {
+        self.lease * 2
+    }
+
+    /// Returns the longest pause between two checks whether a silent leader is down.
+    fn leader_probe_interval(self) -> Duration {
+        self.lease * 3
+    }
+}
+
 /// Decides whether this node campaigns when it doesn't hear from a leader. Clones share their
 /// state.
 #[derive(Clone)]
@@ -79,7 +96,8 @@ struct Inner {
     peers: Arc<dyn PeerClient>,
     timing: Timing,
     write_delay: WriteDelay,
-    /// Each call of a leader or a candidate holds a read lock until Raft has handled it.
+    /// Shows whether a call from a leader or a candidate is in progress, during which this node
+    /// grants no pre-vote. Each call holds a read lock, so `try_write` fails while there is one.
     calls: RwLock<()>,
     started: Instant,
     /// When this node last heard from a leader.
@@ -179,10 +197,10 @@ impl CampaignController {
     /// Records that too few voters responded to the pre-vote that began at `began`.
     fn record_no_quorum(&self, turnout: RespondingVoterCount, began: Instant) {
         let now = Instant::now();
-        let lease = self.0.timing.lease;
-        // Cap the time that is counted for one pre-vote. A longer interval means that the process
-        // was suspended.
-        let longest = pre_vote_timeout(lease) + lease * 2;
+        let timing = self.0.timing;
+        // Cap the time that is counted for one pre-vote and the pause before it. A longer interval
+        // means that the process was suspended.
+        let longest = pre_vote_timeout(timing.lease) + timing.pre_vote_pause_max();
 
         let mut streak = self.failed_pre_votes();
         let (time_so_far, counted_until) = match streak.as_ref() {
@@ -275,7 +293,7 @@ impl CampaignController {
     }
 
     async fn run_elections(&self) -> Infallible {
-        let lease = self.0.timing.lease;
+        let timing = self.0.timing;
         let mut refusals = 0;
         let mut leader_since = None;
         let mut last_vote: Option<Vote> = None;
@@ -300,12 +318,16 @@ impl CampaignController {
                 }
                 ElectionStep::Refused => {
                     refusals += 1;
-                    let longest = exponential_backoff(lease / 4, refusals, lease * 2);
+                    let longest = exponential_backoff(
+                        timing.short_pause(),
+                        refusals,
+                        timing.pre_vote_pause_max(),
+                    );
                     longest / 2 + random_up_to(longest / 2)
                 }
                 // Wait longer than an election takes, plus jitter, so that two candidates don't
                 // campaign at the same time.
-                ElectionStep::Campaigning => lease + random_up_to(lease),
+                ElectionStep::Campaigning => timing.lease + random_up_to(timing.lease),
             };
 
             let due = Instant::now() + pause;
@@ -371,7 +393,8 @@ impl CampaignController {
 
             self.record_quorum();
             // Add jitter, so that the nodes don't all campaign at the same time.
-            return ElectionStep::Wait(lease - silence + random_up_to(lease / 4));
+            let jitter = random_up_to(self.0.timing.short_pause());
+            return ElectionStep::Wait(lease - silence + jitter);
         }
 
         // The lease is over, but a leader that may still be running gets the whole election
@@ -379,7 +402,7 @@ impl CampaignController {
         let jittered_timeout = election_timeout + random_up_to(lease);
         if silence < jittered_timeout && !self.is_leader_down(metrics).await {
             let left = jittered_timeout.saturating_sub(self.time_since_leader_contact());
-            return ElectionStep::Wait(left.min(lease * 3));
+            return ElectionStep::Wait(left.min(self.0.timing.leader_probe_interval()));
         }
 
         self.campaign_after_pre_vote(&electorate, metrics.vote, refusals)
@@ -396,7 +419,7 @@ impl CampaignController {
     ) -> ElectionStep {
         let lease = self.0.timing.lease;
         if !self.is_election_due(vote).await {
-            return ElectionStep::Wait(lease / 4);
+            return ElectionStep::Wait(self.0.timing.short_pause());
         }
 
         let began = Instant::now();
@@ -415,7 +438,7 @@ impl CampaignController {
 
         // Over slow links, another election can begin or end during the pre-vote.
         if !self.is_election_due(vote).await {
-            return ElectionStep::Wait(lease / 4);
+            return ElectionStep::Wait(self.0.timing.short_pause());
         }
 
         // Log why the election starts. A committed vote means that this node has followed an
@@ -510,24 +533,28 @@ impl CampaignController {
     /// an older release transfers leadership to it. `since` is when this node became the leader.
     async fn step_down_if_needed(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
         let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
-        // The time since a majority last responded counts at most from this node's election.
-        // openraft doesn't update the value while it waits for the disk, but it sends no heartbeats
-        // then either.
+        // Measure the time since a majority last responded, but at most since this node's election.
+        // openraft freezes its value while it waits for the disk, so stepping down can be late.
+        // That misleads no follower, because openraft sends no heartbeats in that time.
         let quorum_silence = metrics
             .millis_since_quorum_ack
             .map(Duration::from_millis)
             .unwrap_or(Duration::MAX)
             .min(since.elapsed());
         let limit = LEADER_QUORUM_TIMEOUT + self.0.write_delay.extra_timeout();
+        let has_quorum = is_only_voter || quorum_silence < limit;
 
         let reason = if self.is_retired() {
-            "this node does not serve"
-        } else if is_only_voter || quorum_silence < limit {
-            return;
+            Some("this node does not serve")
+        } else if has_quorum {
+            None
         } else if !self.0.resumptions.within(limit).is_empty() {
-            "this process did not run for a while"
+            Some("this process did not run for a while")
         } else {
-            "no response from a majority of the voters"
+            Some("no response from a majority of the voters")
+        };
+        let Some(reason) = reason else {
+            return;
         };
 
         tracing::warn!("stepping down as leader: {reason}");

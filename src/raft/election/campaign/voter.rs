@@ -2,8 +2,9 @@
 //!
 //! A node votes only after the *lease*, a fixed time since the last message of a leader. A *copy*
 //! is a process that runs on a copy of a member's data directory, such as a cloned virtual machine.
-//! It has the member's node ID, but the other nodes can't reach it, so it must not be elected. A
-//! voter detects a copy by calling the member's address, where a process with another ID responds.
+//! It has the member's node ID, but the other nodes can't reach it, so it must not be elected. Each
+//! process has a random *process ID*. A voter detects a copy by calling the member's address: the
+//! original member responds there, with another process ID than the candidate's.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -79,10 +80,9 @@ impl CampaignController {
         let own_last_log_id = self.0.raft.data_metrics().borrow().last_log;
 
         if !self.may_vote() || last_log_id < own_last_log_id {
-            // Refuse without waiting for a call to the candidate, so `can_reach` is false. Still
-            // check in the background whether it is a copy. That check needs a response from the
-            // original member. Check now, while that member still responds: it may be down when the
-            // next election is due.
+            // Refuse without waiting for a call to the candidate, so `can_reach` is false. Check
+            // for a copy anyway, in the background. The check needs a response from the original
+            // member, which may be down by the next election.
             self.look_for_copy(candidate, process);
             return PreVoteReply {
                 is_granted: false,
@@ -135,6 +135,8 @@ impl CampaignController {
             .replace(vote);
 
         if previous_vote != Some(vote) {
+            // The extra timeout is the duration of four disk writes, which a whole election needs.
+            // Half of it covers the candidate's write of its new term, with a margin.
             self.pause(self.0.write_delay.extra_timeout() / 2);
         }
     }

@@ -86,7 +86,7 @@ pub(crate) enum BootstrapWaitReason {
     },
     /// This node is waiting for the named member to bootstrap the cluster.
     #[error("waiting for {0} to bootstrap the cluster")]
-    ForFounder(String),
+    ForBootstrapBy(String),
     /// An initial member lacks the root key that the cluster would use.
     #[error(
         "{node} does not have root key {key}; `cluster.root_key` must be the same on all nodes"
@@ -118,7 +118,7 @@ impl BootstrapWaitReason {
     /// Returns whether the wait is a normal step of setting up a cluster or a new node.
     pub(crate) fn is_expected(&self) -> bool {
         match self {
-            Self::NotAFounder { .. } | Self::ForFounder(_) => true,
+            Self::NotAFounder { .. } | Self::ForBootstrapBy(_) => true,
             Self::ForFounders(founders) => founders
                 .iter()
                 .all(|founder| founder.closed_address.is_some()),

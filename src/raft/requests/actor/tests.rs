@@ -37,6 +37,8 @@ fn queue(
     number: u32,
     forward_to: Option<(NodeId, Member)>,
 ) -> tokio::sync::oneshot::Receiver<Result<CommittedBatch, ProposeError>> {
+    // The actor limits the size of the stored keys that one entry moves or deletes. The keys in
+    // these proposals don't exist.
     let moved_bytes = 0;
     proposer
         .propose(proposals(number), moved_bytes, forward_to, PROPOSE_TIMEOUT)
@@ -218,14 +220,17 @@ async fn queued_proposals_are_forwarded_in_one_call() {
         queue(&proposer, number, leader)
     };
 
-    // The actor forwards to any leader that it is given, so this node stands in for a remote one.
+    // The actor forwards a proposal as long as the local Raft names its target as the leader. The
+    // local Raft names this node, which therefore stands in for a remote leader.
+    //
+    // The first proposal is forwarded at once, and alone.
     let first = propose(0, own);
     let (leader, command, reply) = within_test_timeout(calls.recv()).await.expect("a call");
     assert_eq!((leader, command.proposals.len()), (own, 1));
 
+    // Three proposals arrive during that call. The caller abandons the last one.
     let later = [propose(1, own), propose(2, own)];
-    // The caller abandons this proposal.
-    drop(propose(9, own));
+    drop(propose(3, own));
     let committed = |command: &Command| CommittedBatch {
         outcomes: command.proposals.iter().map(|_| Outcome::Done).collect(),
         log_id: keswick_storage::LogId::default(),
@@ -238,6 +243,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
         .expect("a reply")
         .expect("written");
 
+    // The next call has the two proposals whose callers still wait.
     let (_, command, reply) = within_test_timeout(calls.recv()).await.expect("a call");
     assert_eq!(command.proposals.len(), 2);
     reply
@@ -268,8 +274,10 @@ async fn queued_proposals_are_forwarded_in_one_call() {
         assert!(is_expected, "{failed:?}");
     }
 
-    // A proposal for a node that is not the leader fails without a response from that node.
-    let lost = within_test_timeout(propose(3, own + 1))
+    // If the local Raft names another leader than the target, the actor gives up without waiting
+    // for the target's response.
+    let former_leader = own + 1;
+    let lost = within_test_timeout(propose(6, former_leader))
         .await
         .expect("a reply");
     let is_expected = matches!(lost, Err(ProposeError::Cluster(ClusterError::NotLeader)));

@@ -1,4 +1,6 @@
 //! Chooses the address at which a node is dialed, and limits the time for each attempt.
+//!
+//! An [`Absence`] is the reason why a node is unreachable: a cause, and a text for the operator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use crate::transport::tls::ClusterTls;
 pub(super) struct Route {
     pub(super) tls: ClusterTls,
     pub(super) connector: Arc<dyn Connector>,
+    /// Translates `address` into the address to dial, and may know a fallback address.
     pub(super) map: Arc<dyn DialAddressMapper>,
     /// ID that the peer must prove. `None` accepts any node of the cluster.
     pub(super) expected: Option<NodeId>,
@@ -27,21 +30,23 @@ impl Route {
     /// Opens a connection, trying the fallback address if the first one fails. Each attempt is
     /// limited to [`CLUSTER_CONNECT_TIMEOUT`].
     pub(super) async fn open(&self) -> Result<Connection, DialError> {
-        let result = self.open_with_timeout(&self.map.route(&self.address)).await;
+        let result = self
+            .open_with_timeout(&self.map.dial_address(&self.address))
+            .await;
         match (result, self.map.moved_to(&self.address)) {
             (Err(error), Some(fallback)) => self
-                .open_with_timeout(&self.map.route(&fallback))
+                .open_with_timeout(&self.map.dial_address(&fallback))
                 .await
                 .or(Err(error)),
             (result, _) => result,
         }
     }
 
-    /// Waits for the first lookup of the node's name. A single query with a short timeout would
-    /// otherwise take a running node for a stopped one.
+    /// Resolves the host name in advance, so that slow DNS doesn't make a short status call time
+    /// out and the node look stopped.
     pub(super) async fn prefetch(&self) {
         self.connector
-            .prefetch(&self.map.route(&self.address))
+            .prefetch(&self.map.dial_address(&self.address))
             .await;
     }
 
@@ -55,8 +60,9 @@ impl Route {
         self.with_lookup_error(format!("no connection within {timeout:?}").into())
     }
 
+    /// Adds the DNS error of the node's host name to `absence`, if there is one.
     fn with_lookup_error(&self, absence: Absence) -> Absence {
-        let address = self.map.route(&self.address);
+        let address = self.map.dial_address(&self.address);
         let Ok((host, _)) = split_address(&address) else {
             return absence;
         };

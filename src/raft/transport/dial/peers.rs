@@ -201,6 +201,7 @@ impl PeerClient for Dialer {
     }
 
     fn until_exited<'a>(&'a self, node: NodeId, member: &'a Member) -> PeerFuture<'a, ()> {
+        // An exit shows as a connection that closes, followed by a refused attempt to reconnect.
         let links = self.links(node, member);
         Box::pin(async move { links.calls.until_refused_after_close().await })
     }
@@ -270,9 +271,9 @@ impl Dialer {
         Ok((response, node))
     }
 
-    /// Opens a connection to whichever node of the cluster is at `address`. Also returns the end of
-    /// the `timeout`. It begins only after the first DNS lookup of the host, so that a slow lookup
-    /// doesn't make a running node seem stopped.
+    /// Opens a connection to whichever node of the cluster is at `address`. Also returns the
+    /// deadline for a call over it. The `timeout` starts only after the first DNS lookup of the
+    /// host, so that a slow lookup doesn't make a running node seem stopped.
     async fn open_any(
         &self,
         address: &str,
@@ -375,7 +376,8 @@ fn description(
     // Treat an unknown status as already initialized, so that no new cluster is bootstrapped by
     // mistake.
     let is_fresh = response.state() == State::Fresh;
-    // The field is empty if the node reports no such ID, and the conversion then yields `None`.
+    // A node whose attempt to join was never committed reports the ID of that cluster, which
+    // doesn't list it. Other nodes leave the field empty, and the conversion then yields `None`.
     let unlisted_cluster_id = response.unlisted_cluster_id[..]
         .try_into()
         .ok()
@@ -459,9 +461,9 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_description_must_match_the_id_in_the_certificate() {
-        let response = |node_id| proto::DescribeResponse {
+    /// Returns a response in which a node claims to have the ID `node_id`.
+    fn response(node_id: NodeId) -> proto::DescribeResponse {
+        proto::DescribeResponse {
             node: Some(proto::NodeMember {
                 node_id,
                 member: Some(proto::Member::default()),
@@ -469,6 +471,7 @@ mod tests {
             state: State::Member.into(),
             has_empty_log: false,
             unlisted_cluster_id: vec![6; 16].into(),
+            // The second ID is one byte too short, so the conversion drops it.
             root_key_ids: vec![vec![1; 8].into(), vec![2; 7].into()],
             used_root_key_ids: vec![vec![3; 8].into()],
             disk_full: true,
@@ -497,10 +500,22 @@ mod tests {
             copies_in_data_directory: None,
             memory_limit: None,
             raise_level_after_seconds: 6,
-        };
+        }
+    }
 
+    #[test]
+    fn a_description_must_match_the_id_in_the_certificate() {
+        let certificate_id = 7;
+        assert!(description(response(7), certificate_id).is_ok());
+        assert!(description(response(8), certificate_id).is_err());
+        assert!(description(proto::DescribeResponse::default(), certificate_id).is_err());
+    }
+
+    #[test]
+    fn a_description_has_the_fields_of_the_response() {
         let status = description(response(7), 7).expect("a description");
         assert!(status.id == 7 && !status.is_fresh && status.is_disk_full);
+        // The node can only join the cluster in its `unlisted_cluster_id`.
         assert!(status.can_join(Some(ClusterId([6; 16]))));
         assert!(!status.can_join(Some(ClusterId([7; 16]))) && !status.can_join(None));
         assert!(status.can_migrate && status.expects_cluster && status.rejects_leader);
@@ -512,8 +527,5 @@ mod tests {
         assert_eq!(status.support, LevelSupport { level, age, delay });
         assert_eq!(status.root_keys, [RootKeyId([1; 8])]);
         assert_eq!(status.used_root_keys, [RootKeyId([3; 8])]);
-
-        assert!(description(response(8), 7).is_err());
-        assert!(description(proto::DescribeResponse::default(), 7).is_err());
     }
 }

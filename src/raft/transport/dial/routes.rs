@@ -45,7 +45,7 @@ impl DialAddressOverrides {
 }
 
 impl DialAddressMapper for DialAddressOverrides {
-    fn route(&self, address: &str) -> String {
+    fn dial_address(&self, address: &str) -> String {
         self.routes
             .get(&address.to_ascii_lowercase())
             .map_or(address, String::as_str)
@@ -77,10 +77,10 @@ mod tests {
     fn an_address_without_a_route_is_dialed_unchanged() {
         let routes =
             DialAddressOverrides::new(&[("Node1:7374".to_owned(), "192.0.2.1:1".to_owned())], &[]);
-        assert_eq!(routes.route("node1:7374"), "192.0.2.1:1");
-        assert_eq!(routes.route("NODE1:7374"), "192.0.2.1:1");
+        assert_eq!(routes.dial_address("node1:7374"), "192.0.2.1:1");
+        assert_eq!(routes.dial_address("NODE1:7374"), "192.0.2.1:1");
         for direct in ["node1:7375", "192.0.2.1:1", "node2:7374"] {
-            assert_eq!(routes.route(direct), direct);
+            assert_eq!(routes.dial_address(direct), direct);
         }
     }
 

@@ -53,9 +53,10 @@ impl NodeClient {
             .handle_lost_entries(request, response, acknowledged)
             .map_err(RPCError::Unreachable)?;
 
-        // A higher vote ends openraft's replication task for the member, and openraft fails fatally
-        // if it hands a Raft snapshot to a task that has ended. Hide the vote while a snapshot may
-        // be due. The member repeats the vote when it gets the snapshot or entries.
+        // If a member that lacks committed entries gets only a heartbeat, openraft may be about to
+        // send it a Raft snapshot. A higher vote at that moment would cause a fatal error in
+        // openraft, so hide it. The member reports the vote again in response to the snapshot or to
+        // the next entries.
         if is_higher_vote_too_early(request, &response) {
             return Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError)));
         }
@@ -154,19 +155,17 @@ impl NodeClient {
     }
 
     /// Returns how long this leader has had no response from a majority, or 0 if that time is
-    /// within [`LEADER_QUORUM_TIMEOUT`].
+    /// within [`LEADER_QUORUM_TIMEOUT`]. Each append message carries this value.
     ///
     /// With slow disks, a leader keeps its role beyond that timeout, although another leader may
-    /// have been elected. The member therefore treats the message as being this old, and doesn't
-    /// conclude from it that its own state is up to date.
+    /// have been elected. The member adds the value to the age of the message, so that a replaced
+    /// leader can't make the member believe that its state is up to date.
     fn overdue_quorum_age_ms(&self, vote: Vote) -> u32 {
-        // Find the time of the first call to the member in the current leadership.
-        let first_call = &mut self.peer_state().first_call;
-        first_call.take_if(|(call_vote, _)| *call_vote != vote);
-        let (_, first_call_at) = first_call.get_or_insert_with(|| (vote, Instant::now()));
+        let mut status = self.peer_state();
+        let first_call_at = status.first_call_at(vote);
 
-        // A new leader has had no time to get responses, so count from that call at the earliest.
-        // This also limits the age if no majority has ever responded.
+        // A new leader has had no time to get responses, so count from its first call to the member
+        // at the earliest. This also limits the age if no majority has ever responded.
         let since_quorum = self.contact.age().unwrap_or(Duration::MAX);
         let age = since_quorum.min(first_call_at.elapsed());
         if age > LEADER_QUORUM_TIMEOUT {
@@ -176,8 +175,9 @@ impl NodeClient {
         }
     }
 
-    /// If `response` is a higher vote that names this node as leader, names the member instead.
-    /// This node has lost the record of that election, and must not resume leading in its term.
+    /// If `response` is a higher vote for this node itself, replaces it with a vote for the member.
+    /// Such a vote occurs only if this node has lost the record of an election, and this node must
+    /// not resume leading in that term.
     fn replace_own_vote_in_response(
         &self,
         response: AppendEntriesResponse<NodeId>,

@@ -4,16 +4,17 @@
 //! search, in which it sends the second half of the log again. Nothing is committed during the
 //! search, so on a slow link each failover would take longer.
 //!
-//! Each *step* of the search covers hundreds of entries, which openraft passes in a *request*. A
-//! *call* is one RPC, and has a size limit. If only a part of a request fits into it, openraft
-//! continues the step with another request for the rest.
+//! Each *step* of the search tests one position, by sending the hundreds of entries that follow it.
+//! For example, a step may send the entries 501 to 800 to learn whether the member has entry 500.
+//! An RPC has a size limit, so that may take several calls, although the first call already answers
+//! the question.
 //!
 //! Two measures shorten the search:
 //!
 //! - [`without_committed_entries`] sends only the end of a large request. If the member accepts
 //!   that end, Raft guarantees that it also has all earlier entries.
-//! - [`SearchInterrupter`] fails the second call of a step. After that error, openraft doesn't
-//!   repeat the call, but chooses the next step from what the member has acknowledged.
+//! - [`SearchInterrupter`] fails the second call of a step. openraft then skips the rest of the
+//!   step, and tests a later position.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_storage::{LogId, TypeConfig};
@@ -70,9 +71,11 @@ fn is_committed(log_id: LogId, request: &AppendEntriesRequest<TypeConfig>) -> bo
 
 /// Returns `request` without the committed entries at its beginning, but with at least one entry.
 ///
-/// Returns `None` unless the request begins with a committed entry of an earlier leader and needs
-/// several calls. The shorter request costs an additional round trip if the member lacks committed
-/// entries.
+/// Returns `None` if the request should be sent whole:
+///
+/// - It doesn't begin with a committed entry of an earlier leader.
+/// - It fits into one call. Shortening would then save no call, but would cost an extra one if the
+///   member lacks the omitted entries.
 pub(super) fn without_committed_entries(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {

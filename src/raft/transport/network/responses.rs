@@ -7,12 +7,14 @@ use crate::transport::convert::{self, ConvertError};
 use crate::transport::proto;
 
 /// Returns whether `response` is a higher vote (a report of a later election) that the caller must
-/// hide from openraft, because a Raft snapshot for the member may be due. That is the case if the
-/// member lacks committed entries, but `request` is only a heartbeat.
+/// hide from openraft.
 ///
 /// A higher vote ends openraft's replication task for the member, and openraft fails fatally if it
-/// hands a snapshot to a task that has ended. Hiding the vote loses nothing, because the member
-/// repeats it when it gets the snapshot or entries.
+/// then hands a Raft snapshot to that task. A lagging member normally gets entries. If it gets only
+/// a heartbeat, its entries may have been purged, so that a snapshot is about to follow.
+///
+/// Hiding the vote loses nothing: the member reports it again in response to the snapshot or to the
+/// next entries.
 pub(super) fn is_higher_vote_too_early(
     request: &AppendEntriesRequest<TypeConfig>,
     response: &AppendEntriesResponse<NodeId>,

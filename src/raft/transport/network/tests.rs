@@ -67,8 +67,8 @@ fn a_match_outside_the_sent_entries_is_rejected() {
 }
 
 /// If a member lacks committed entries but only gets a heartbeat, openraft may be about to send it
-/// a snapshot. A higher vote in the response would then stop the leader, so it is withheld from
-/// openraft.
+/// a snapshot. A higher vote in the response would then cause a fatal error in openraft, so the
+/// client withholds it.
 #[test]
 fn a_higher_vote_is_withheld_only_while_a_snapshot_may_be_due() {
     let higher = AppendEntriesResponse::HigherVote(Vote::new(4, 2));
@@ -102,8 +102,11 @@ fn a_conflict_at_the_start_of_the_log_is_rejected() {
 fn a_higher_vote_response_must_exceed_the_request_vote() {
     let request = request(None, 0);
     for (vote, is_possible) in [
+        // Votes are ordered by term, then by node ID, and then a won (committed) election follows a
+        // pending one. The request has the vote `new_committed(3, 1)`.
         (Vote::new(4, 9), true),
         (Vote::new_committed(3, 2), true),
+        // The request's own vote, and two earlier ones.
         (Vote::new_committed(3, 1), false),
         (Vote::new(3, 1), false),
         (Vote::new(2, 9), false),
@@ -134,8 +137,8 @@ fn client(status: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     NodeClient {
         write_delay: WriteDelay::default(),
         has_called: false,
-        search: SearchInterrupter::default(),
-        stall: StallInterrupter::default(),
+        search_interrupter: SearchInterrupter::default(),
+        stall_interrupter: StallInterrupter::default(),
         traced: TracedProposals::default(),
         own: 1,
         name: "node2".to_owned(),
@@ -182,8 +185,12 @@ fn check_consistency(
 #[tokio::test]
 async fn a_response_never_returns_a_vote_for_this_node() {
     let client = client(&Arc::default());
+
+    // A vote for this node is replaced: the called node 2 seems to campaign in that term.
     let own = Vote::new_committed(7, 1);
     assert_eq!(client.replace_own_vote(own), Vote::new(7, 2));
+
+    // A vote for a third node is unchanged.
     let other = Vote::new_committed(7, 3);
     assert_eq!(client.replace_own_vote(other), other);
 }

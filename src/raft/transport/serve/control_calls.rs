@@ -25,6 +25,19 @@ use crate::transport::refusal::{error_status, excludes_caller};
 use crate::transport::traced::server_span;
 use crate::transport::{convert, probe, proto, root_keys};
 
+impl NodeServer {
+    /// Records a second cluster with the same ID, if a rejected status query reveals one.
+    ///
+    /// Two halves of a cluster may each have been recovered without the other. In that case, both
+    /// sides have excluded each other: this node's `rejection` says that the caller is excluded,
+    /// and the caller sends its name in `recovered_as` because it has excluded this node.
+    fn record_duplicate_cluster(&self, rejection: &Status, recovered_as: &str) {
+        if excludes_caller(rejection) && is_valid_name(recovered_as) {
+            self.control.record_duplicate(recovered_as);
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl ControlService for NodeServer {
     async fn describe(
@@ -33,15 +46,10 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::DescribeResponse>, Status> {
         use proto::describe_response::State;
 
-        // A caller sends its name in `recovered_as` if a disaster recovery of its cluster has
-        // excluded this node. If this cluster has excluded the caller too, two clusters with the
-        // same ID are running. Record that before rejecting the caller.
-        let caller = self.caller(&request);
-        let recovered_as = &request.get_ref().recovered_as;
-        if caller.as_ref().is_err_and(excludes_caller) && is_valid_name(recovered_as) {
-            self.control.record_duplicate(recovered_as);
+        if let Err(rejection) = self.caller(&request) {
+            self.record_duplicate_cluster(&rejection, &request.get_ref().recovered_as);
+            return Err(rejection);
         }
-        caller?;
 
         // Fail if the disk hangs. Callers of all releases then treat this node as unavailable.
         self.control.check_disk().map_err(error_status)?;
@@ -109,29 +117,31 @@ impl ControlService for NodeServer {
         let peer = self.peer(&request)?;
         self.ensure_member(peer.node)?;
 
+        // A diagnosis asks for this node's clock only (the default), for all facts about the node,
+        // or for the facts together with a support bundle.
         let scope = match request.get_ref().scope() {
             Scope::Unspecified => ReportScope::Clock,
             Scope::Facts => ReportScope::Facts,
             Scope::Bundle => ReportScope::Bundle,
         };
         if scope == ReportScope::Bundle {
-            // A support bundle contains this node's settings and log. A node that was admitted with
-            // only a join secret must not read them, so require the same proof of a root key as for
-            // a policy change.
+            // A support bundle contains this node's settings and log. Only a caller whose
+            // certificate proves that it has a root key may read them. A policy change requires the
+            // same proof, so reuse its check.
             self.ensure_may_change_policies(&peer, /* change_level */ None)?;
         }
 
         // The facts are computed from the whole state. Do that in a blocking job, so that it
         // doesn't delay the heartbeats.
         let control = Arc::clone(&self.control);
-        let report = move || serde_json::to_vec(&control.report(scope)?).ok();
+        let encode_report = move || serde_json::to_vec(&control.report(scope)?).ok();
         let json = match scope {
-            ReportScope::Clock => report(),
+            ReportScope::Clock => encode_report(),
             ReportScope::Facts | ReportScope::Bundle => {
                 let job = self
                     .storage
                     .blocking()
-                    .run("write a report", move || Ok(report()));
+                    .run("write a report", move || Ok(encode_report()));
                 job.await.unwrap_or_default()
             }
         };

@@ -23,6 +23,7 @@ use crate::error::ClusterError;
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, RESEND_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::proto::raft_service_server::RaftService;
 use crate::transport::refusal::{error_status, unavailable_status};
+use crate::transport::tls::Peer;
 use crate::transport::traced::received_proposal_spans;
 use crate::transport::{convert, proto, snapshot};
 
@@ -59,6 +60,21 @@ impl RaftApi {
             snapshot_slots,
             outdated_log_throttle: LogThrottle::default(),
         }
+    }
+
+    /// Checks that `peer` is the leader that `request` names, and may make the policy changes in
+    /// its entries.
+    fn ensure_may_append(
+        &self,
+        peer: &Peer,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), Status> {
+        NodeServer::ensure_sender(&request.vote, peer.node)?;
+        let policy_changes = request.entries.iter().filter_map(level_of_policy_change);
+        if let Some(level) = policy_changes.max() {
+            self.node.ensure_may_change_policies(peer, Some(level))?;
+        }
+        Ok(())
     }
 
     /// Appends `request`, which was cut off before the first entry that this release can't decode,
@@ -225,11 +241,7 @@ impl RaftService for RaftApi {
         let quorum_age = Duration::from_millis(request.quorum_age_ms.into());
 
         let (request, decode_error) = convert::decodable_append_request_from(request)?;
-        NodeServer::ensure_sender(&request.vote, peer.node)?;
-        let policy_changes = request.entries.iter().filter_map(level_of_policy_change);
-        if let Some(level) = policy_changes.max() {
-            self.node.ensure_may_change_policies(&peer, Some(level))?;
-        }
+        self.ensure_may_append(&peer, &request)?;
 
         // Record that the leader is alive before appending, because the disk may be slow.
         self.node.record_leader_contact(&request.vote);
@@ -242,11 +254,11 @@ impl RaftService for RaftApi {
 
         // Register the trace contexts, so that the storage can continue the traces of the
         // proposals.
-        for (id, trace_context, _) in &traced {
+        for (request_id, trace_context, _span) in &traced {
             self.node
                 .storage
                 .traced_proposals()
-                .register(*id, *trace_context);
+                .register(*request_id, *trace_context);
         }
 
         let handler = async {
@@ -262,10 +274,11 @@ impl RaftService for RaftApi {
             self.node.record_leader_contact(&leader_log.vote);
 
             if self.confirm_up_to_date(leader_log, &response).await {
-                // Record how old this confirmation is: the leader's own time without a quorum, plus
-                // the duration of this call.
+                // Record how old this proof of being up to date is: the leader's own time without a
+                // quorum, plus the duration of this call.
                 let waited = self.node.contact.now().saturating_sub(received_at);
-                self.node.contact.record_message(quorum_age + waited);
+                let age = quorum_age + waited;
+                self.node.contact.record_up_to_date(age);
             }
 
             Ok(convert::append_response_to(&response))
@@ -314,20 +327,22 @@ impl RaftService for RaftApi {
             has_admins,
             leaders,
         } = transfer.await?;
-        // An empty node doesn't know the cluster's level, so the first check may have required no
-        // proof of a root key. Stored admin identities show that the level is high enough for one.
+        // Repeat the permission check, because an empty node doesn't know the cluster's level yet.
+        // A snapshot with admin identities implies at least `NAMED_ADMINS_LEVEL`.
         if has_admins {
             self.node
                 .ensure_may_change_policies(&peer, Some(NAMED_ADMINS_LEVEL))?;
         }
 
-        // Refuse the snapshot if installing it would discard entries that this node has committed.
-        // There are two clues: whether the snapshot's state can have evolved from this node's
-        // (`is_possible_successor`), and which `leaders` wrote its entries.
+        // Refuse the snapshot if this node already rejects its sender as leader.
         self.node
             .leader_rejection
             .check_leader(&vote)
             .map_err(error_status)?;
+
+        // Refuse the snapshot if installing it would discard entries that this node has committed.
+        // There are two clues: whether the snapshot's state can have evolved from this node's
+        // (`is_possible_successor`), and which `leaders` wrote its entries.
         if let Some(last) = snapshot.meta.last_log_id {
             let history = self.node.storage.history();
             history

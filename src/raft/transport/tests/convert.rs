@@ -73,6 +73,50 @@ fn payload() -> impl Strategy<Value = EntryPayload<keswick_storage::TypeConfig>>
     ]
 }
 
+fn log_id_with_successors() -> impl Strategy<Value = LogId> {
+    log_id().prop_filter("leaves room for the indexes of later entries", |id| {
+        id.index < u64::MAX - 100
+    })
+}
+
+/// The random parts of a log entry.
+#[derive(Debug)]
+struct EntrySample {
+    /// By how much the term exceeds that of the previous entry.
+    term_increase: u64,
+    /// The node that leads if the term increases.
+    node: NodeId,
+    payload: EntryPayload<keswick_storage::TypeConfig>,
+}
+
+fn entry_sample() -> impl Strategy<Value = EntrySample> {
+    (0_u64..3, any::<u64>(), payload()).prop_map(|(term_increase, node, payload)| EntrySample {
+        term_increase,
+        node,
+        payload,
+    })
+}
+
+/// Builds the entries that follow `prev` in a valid log.
+fn entries_after(prev: Option<LogId>, samples: Vec<EntrySample>) -> Vec<Entry> {
+    let first_index = prev.map_or(0, |log_id| log_id.index + 1);
+    let mut leader = prev.map_or_else(Default::default, |log_id| log_id.leader_id);
+    (first_index..)
+        .zip(samples)
+        .map(|(index, sample)| {
+            // Leader IDs never decrease along the log.
+            if sample.term_increase > 0 {
+                let term = leader.term.saturating_add(sample.term_increase);
+                leader = CommittedLeaderId::new(term, sample.node).max(leader);
+            }
+            Entry {
+                log_id: LogId::new(leader, index),
+                payload: sample.payload,
+            }
+        })
+        .collect()
+}
+
 /// Encodes and decodes `message`, as if it were sent.
 fn round_trip<M: prost::Message + Default>(message: &M) -> M {
     M::decode(&message.encode_to_vec()[..]).expect("a message")
@@ -87,7 +131,8 @@ proptest! {
         let decoded = convert::vote_request_from(round_trip(&convert::vote_request_to(&request)));
         prop_assert_eq!(decoded.expect("a request"), request);
         let response = VoteResponse { vote, vote_granted: granted, last_log_id: last };
-        let message = convert::vote_response_to(&response, None, false);
+        let message =
+            convert::vote_response_to(&response, /* committed */ None, /* unconfirmed */ false);
         let decoded = convert::vote_response_from(round_trip(&message));
         prop_assert_eq!(decoded.expect("a response"), response);
     }
@@ -95,26 +140,18 @@ proptest! {
     #[test]
     fn entries_round_trip(
         vote in leader(),
-        prev in prop::option::of(log_id().prop_filter("room", |id| id.index < u64::MAX - 100)),
-        payloads in prop::collection::vec((0_u64..3, any::<u64>(), payload()), 0..6),
+        prev in prop::option::of(log_id_with_successors()),
+        samples in prop::collection::vec(entry_sample(), 0..6),
         commit in prop::option::of(log_id()),
     ) {
-        let first = prev.map_or(0, |log_id| log_id.index + 1);
-        let mut leader = prev.map_or_else(Default::default, |log_id| log_id.leader_id);
-        let entries: Vec<Entry> = (first..).zip(payloads).map(|(index, sample)| {
-            let (term_increase, node, payload) = sample;
-            // Leader IDs never decrease along the log.
-            if term_increase > 0 {
-                let term = leader.term.saturating_add(term_increase);
-                leader = CommittedLeaderId::new(term, node).max(leader);
-            }
-            Entry { log_id: LogId::new(leader, index), payload }
-        }).collect();
+        let entries = entries_after(prev, samples);
         let request = AppendEntriesRequest {
             vote, prev_log_id: prev, entries, leader_commit: commit,
         };
+        let fingerprints = vec![1, 2];
+        let no_size_limit = usize::MAX;
         let message =
-            convert::append_request_to(&request, vec![1, 2], usize::MAX).expect("a message");
+            convert::append_request_to(&request, fingerprints, no_size_limit).expect("a message");
         let decoded = convert::append_request_from(round_trip(&message)).expect("a request");
         prop_assert_eq!(decoded.vote, request.vote);
         prop_assert_eq!(decoded.prev_log_id, request.prev_log_id);
@@ -122,8 +159,9 @@ proptest! {
         prop_assert_eq!(&decoded.entries, &request.entries);
         // With any size limit, the message has a prefix of the entries, and at least one entry.
         for bytes_max in [0, 40, 200] {
+            let fingerprints = Vec::new();
             let message =
-                convert::append_request_to(&request, Vec::new(), bytes_max).expect("a message");
+                convert::append_request_to(&request, fingerprints, bytes_max).expect("a message");
             let sent_entries = convert::append_request_from(message).expect("a request").entries;
             prop_assert!(request.entries.starts_with(&sent_entries));
             prop_assert_eq!(sent_entries.is_empty(), request.entries.is_empty());

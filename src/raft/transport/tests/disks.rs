@@ -82,8 +82,9 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
         .await
         .expect("applied");
     let term = nodes[0].raft.metrics().borrow().current_term;
-    // These nodes run no read barriers, so record the contact that the first barrier would confirm.
-    nodes[2].contact.record_confirmed(Duration::ZERO);
+    // `contact` tracks when a node was last known to be up to date, which the test checks below. In
+    // a server, a read barrier starts that tracking. These nodes run none, so start it here.
+    nodes[2].contact.record_confirmed(/* ago */ Duration::ZERO);
 
     disks[2].set_full(&nodes[2], true);
     let mut last = 0;
@@ -110,7 +111,8 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
         );
     }
 
-    // The follower may have missed a deletion, so heartbeats must not make it count as up to date.
+    // The follower lacks committed entries, so the heartbeats must not have made it count as up to
+    // date. The time since it last was up to date therefore spans about the whole 5 s loop.
     let age = nodes[2]
         .contact
         .age()

@@ -27,7 +27,7 @@ use openraft::raft::{
 };
 use tokio::task::JoinSet;
 
-use super::harness::{Node, config, option, within_test_timeout};
+use super::harness::{Node, config, rpc_timeout_ms, within_test_timeout};
 use crate::transport::network::{Network, NodeClient};
 
 type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
@@ -156,9 +156,9 @@ async fn replay_calls(recorder: CallRecorder, mut network: Network) {
         let mut client = network.new_client(target, &member).await;
         match call {
             RecordedCall::Append(request) => {
-                drop(client.append_entries(request, option(500)).await);
+                drop(client.append_entries(request, rpc_timeout_ms(500)).await);
             }
-            RecordedCall::Vote(request) => drop(client.vote(request, option(500)).await),
+            RecordedCall::Vote(request) => drop(client.vote(request, rpc_timeout_ms(500)).await),
         }
     }
 }
@@ -192,13 +192,14 @@ async fn cluster(recorder: &CallRecorder) -> Vec<Arc<Node>> {
     }
     nodes[0].bootstrap_cluster().await;
     for other in &nodes[1..] {
-        let learner = nodes[0]
-            .raft
-            .add_learner(other.id, other.member.clone(), true);
+        let learner =
+            nodes[0]
+                .raft
+                .add_learner(other.id, other.member.clone(), /* blocking */ true);
         within_test_timeout(learner).await.expect("a learner");
     }
     let voters: BTreeSet<NodeId> = nodes.iter().map(|node| node.id).collect();
-    within_test_timeout(nodes[0].raft.change_membership(voters, false))
+    within_test_timeout(nodes[0].raft.change_membership(voters, /* retain */ false))
         .await
         .expect("voters");
     let bootstrap = Op::Bootstrap {
@@ -290,17 +291,15 @@ async fn until_caught_up(nodes: &[Arc<Node>], node: &Node) {
 
 /// Makes `new_leader` the leader. No writes may be in progress.
 async fn transfer_leadership(nodes: &[Arc<Node>], new_leader: &Node) {
-    let allow_elections = |is_allowed: &dyn Fn(NodeId) -> bool| {
-        for node in nodes {
-            node.elections.set_campaign_ban(!is_allowed(node.id));
-        }
-    };
     let transfer = async {
         loop {
             until_caught_up(nodes, new_leader).await;
-            // Keep the others from campaigning. They would be just as likely to win, because voters
-            // at first refuse to replace a live leader.
-            allow_elections(&|id| id == new_leader.id);
+            // The triggered election may fail, because voters at first refuse to replace a live
+            // leader. The election timers of all nodes would then race, so ban the others.
+            for node in nodes {
+                let is_banned = node.id != new_leader.id;
+                node.elections.set_campaign_ban(is_banned);
+            }
             new_leader
                 .raft
                 .trigger()
@@ -312,7 +311,9 @@ async fn transfer_leadership(nodes: &[Arc<Node>], new_leader: &Node) {
                 .wait(Some(Duration::from_secs(5)))
                 .current_leader(new_leader.id, "the node becomes the leader")
                 .await;
-            allow_elections(&|_| true);
+            for node in nodes {
+                node.elections.set_campaign_ban(false);
+            }
             if result.is_ok() {
                 return;
             }
@@ -330,8 +331,8 @@ async fn write_and_transfer_leadership(nodes: &[Arc<Node>], round: u32) {
         let numbers = writer * WRITES_EACH..(writer + 1) * WRITES_EACH;
         writers.spawn(write(nodes.to_vec(), numbers));
     }
-    // Campaign only once. The node can't win while it lacks new entries, and would keep others from
-    // winning.
+    // This election only has to disturb the leader. It usually fails, because the node lacks the
+    // newest entries. Don't retry it: repeated campaigns would keep the others from winning.
     new_leader
         .raft
         .trigger()

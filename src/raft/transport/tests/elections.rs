@@ -6,10 +6,14 @@ use keswick_base::testing::polling;
 use keswick_storage::{NodeId, NoopDiskHooks};
 
 use super::harness::{Node, TEST_TIMEOUT, config, form_cluster, within_test_timeout};
-use crate::peers::PeerClient as _;
+use crate::peers::{PeerClient as _, ProcessId};
 
 /// Number of failed rounds of pre-votes that a test waits for, to see that no election follows.
 const PRE_VOTE_ROUNDS: usize = 3;
+
+/// A candidate may send the ID of its process, with which voters detect cloned machines. These
+/// tests don't need it.
+const NO_PROCESS_ID: Option<ProcessId> = None;
 
 pub(super) async fn start_three_voters() -> Vec<Node> {
     let mut nodes = Vec::new();
@@ -41,15 +45,16 @@ fn term(node: &Node) -> u64 {
 /// before it starts an election.
 pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
     let last_log_id = candidate.raft.data_metrics().borrow().last_log;
-    // A voter that grants its vote must reach the candidate. Retry, because that call can time out
+    // Before granting, the voter calls the candidate back. Retry if that call times out, as it can
     // on a busy machine.
     within_test_timeout(async {
         loop {
             let reply = voter
                 .elections
-                .pre_vote(candidate.id, /* process */ None, last_log_id)
+                .pre_vote(candidate.id, NO_PROCESS_ID, last_log_id)
                 .await;
-            if reply.can_reach || !reply.is_granted {
+            let has_callback_failed = reply.is_granted && !reply.can_reach;
+            if !has_callback_failed {
                 return reply.is_granted;
             }
             polling::pause().await;
@@ -158,10 +163,10 @@ async fn a_candidate_with_a_shorter_log_gets_no_vote() {
     };
     within_test_timeout(wait_for_grant).await;
 
-    let (unknown_process, empty_log) = (None, None);
+    let empty_log = None;
     let reply = two
         .elections
-        .pre_vote(three.id, unknown_process, empty_log)
+        .pre_vote(three.id, NO_PROCESS_ID, empty_log)
         .await;
     assert!(!reply.is_granted, "{reply:?}");
 }

@@ -4,7 +4,7 @@
 //! the *epoch*. In epoch 0, the proxy accepts connections but holds back their data. In a later
 //! epoch, it relays data. When that epoch ends, its connections go silent without being closed.
 //!
-//! `option(millis)` is the timeout of a Raft call.
+//! `rpc_timeout_ms(millis)` is the timeout of a Raft call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::harness::{Node, option, within_test_timeout};
+use super::harness::{Node, rpc_timeout_ms, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::CLUSTER_HANDSHAKES_MAX;
 use crate::peers::PeerClient as _;
@@ -82,11 +82,15 @@ async fn a_connection_attempt_outlives_calls_that_time_out() {
     let (one, two, epoch_sender) = nodes_with_a_proxy(0).await;
     let mut client = one.client_of(&two).await;
     for _ in 0..3 {
-        let early = client.append_entries(heartbeat(&one), option(20)).await;
+        let early = client
+            .append_entries(heartbeat(&one), rpc_timeout_ms(20))
+            .await;
         assert!(matches!(early, Err(RPCError::Unreachable(_))), "{early:?}");
     }
     epoch_sender.send_replace(1);
-    let response = client.append_entries(heartbeat(&one), option(10_000)).await;
+    let response = client
+        .append_entries(heartbeat(&one), rpc_timeout_ms(10_000))
+        .await;
     assert_eq!(
         response.expect("a response"),
         AppendEntriesResponse::Success
@@ -99,18 +103,22 @@ async fn a_connection_attempt_outlives_calls_that_time_out() {
 async fn a_stalled_connection_is_replaced() {
     let (one, two, epoch_sender) = nodes_with_a_proxy(1).await;
     let mut client = one.client_of(&two).await;
-    let response = client.append_entries(heartbeat(&one), option(10_000)).await;
+    let response = client
+        .append_entries(heartbeat(&one), rpc_timeout_ms(10_000))
+        .await;
     assert_eq!(
         response.expect("a response"),
         AppendEntriesResponse::Success
     );
     // From now on, the connection drops all data, as if a cable were pulled. New connections work.
     epoch_sender.send_replace(2);
-    let silence = client.append_entries(heartbeat(&one), option(100)).await;
+    let silence = client
+        .append_entries(heartbeat(&one), rpc_timeout_ms(100))
+        .await;
     assert!(silence.is_err(), "{silence:?}");
     let retries = async {
         while client
-            .append_entries(heartbeat(&one), option(200))
+            .append_entries(heartbeat(&one), rpc_timeout_ms(200))
             .await
             .is_err()
         {}
@@ -131,7 +139,7 @@ async fn read_barriers_do_not_pile_up_at_a_slow_member() {
     }
     let mut calls: Vec<_> = clients
         .iter_mut()
-        .map(|client| Box::pin(client.append_entries(heartbeat(&one), option(10_000))))
+        .map(|client| Box::pin(client.append_entries(heartbeat(&one), rpc_timeout_ms(10_000))))
         .collect();
 
     // Each new client's heartbeat counts as a read barrier. Those above the limit of 32 fail

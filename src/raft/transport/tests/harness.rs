@@ -79,7 +79,7 @@ impl TestAddressMapper {
 }
 
 impl DialAddressMapper for TestAddressMapper {
-    fn route(&self, address: &str) -> String {
+    fn dial_address(&self, address: &str) -> String {
         let redirects = self.redirects.lock().expect("a lock");
         redirects
             .get(address)
@@ -443,6 +443,6 @@ pub(crate) fn config() -> Arc<openraft::Config> {
     Arc::new(config.validate().expect("a configuration"))
 }
 
-pub(super) fn option(millis: u64) -> RPCOption {
+pub(super) fn rpc_timeout_ms(millis: u64) -> RPCOption {
     RPCOption::new(Duration::from_millis(millis))
 }

@@ -1,4 +1,9 @@
 //! Tests which entries a new leader sends before it knows how much of its log a member has.
+//!
+//! The leader's client avoids resending committed entries. If a request needs several calls, the
+//! client first sends only its last entry. If the member accepts that entry, it has all earlier
+//! ones too. Otherwise the client starts at the beginning, and sends as many entries as fit into
+//! one call. In these tests, that is one entry.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_state_machine::{Command, Op, Proposal};
@@ -8,7 +13,7 @@ use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
-use super::harness::{Node, option};
+use super::harness::{Node, rpc_timeout_ms};
 use crate::transport::network::NodeClient;
 
 /// Term in which all entries were written.
@@ -45,7 +50,7 @@ async fn start_pair(last_stored: u64) -> (Node, Node, NodeClient) {
             entries: vec![large_entry(&leader, index)],
             leader_commit: None,
         };
-        let response = client.append_entries(request, option(30_000)).await;
+        let response = client.append_entries(request, rpc_timeout_ms(30_000)).await;
         assert!(response.expect("a response").is_success());
     }
     (leader, member, client)
@@ -73,7 +78,7 @@ fn request_after_election(
 async fn acknowledged_after_election(last_stored: u64) -> u64 {
     let (leader, _member, mut client) = start_pair(last_stored).await;
     let request = request_after_election(&leader, 1, LAST_INDEX);
-    match client.append_entries(request, option(30_000)).await {
+    match client.append_entries(request, rpc_timeout_ms(30_000)).await {
         Ok(AppendEntriesResponse::Success) => LAST_INDEX,
         Ok(AppendEntriesResponse::PartialSuccess(Some(last))) => last.index,
         other => panic!("the member accepted no entry: {other:?}"),
@@ -87,27 +92,33 @@ async fn a_member_that_has_the_committed_entries_needs_only_one_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lacks_committed_entries_receives_them_in_order() {
-    assert_eq!(acknowledged_after_election(0).await, 1);
+    // The member has only entry 0, so it refuses the last entry, and then receives entry 1.
+    assert_eq!(acknowledged_after_election(/* last_stored */ 0).await, 1);
 }
 
-/// openraft finds the end of a member's log by a binary search, in which each step sends many
-/// entries. The first call of a step already shows that the member has them, so the client fails
-/// the second call to make openraft begin the next step. The error is `Network`, which causes no
-/// backoff, unlike `Unreachable`.
+/// openraft finds the end of a member's log by a binary search. Each *step* tests one position by
+/// sending the entries after it, which can take several calls. The first call already gives the
+/// answer, so the client fails the second one, and openraft moves on to a later position. The error
+/// is `Network`, which causes no backoff, unlike `Unreachable`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_second_call_of_a_search_step_fails_once_without_a_backoff() {
     let (leader, _member, mut client) = start_pair(LAST_INDEX).await;
     let mut send = async |first, last| {
         let request = request_after_election(&leader, first, last);
-        client.append_entries(request, option(30_000)).await
+        client.append_entries(request, rpc_timeout_ms(30_000)).await
     };
+
+    // The first call of a step passes.
     assert!(send(1, 2).await.expect("a response").is_success());
+
+    // A call that begins right after the acknowledged entry 2 continues that step, and fails.
     let continued = send(3, 4).await;
     assert!(
         matches!(continued, Err(RPCError::Network(_))),
         "{continued:?}"
     );
 
-    // Near the end of the log, the next step begins with the same entry, so a repeat must pass.
+    // Near the end of the log, no later position is left to test, so openraft's next step begins at
+    // entry 3 again. This time the call must pass, or the search would never end.
     assert!(send(3, 4).await.expect("a response").is_success());
 }

@@ -6,7 +6,7 @@
 //!
 //! `authorities(&[8, 7])` are the certificate authorities of the root keys 8 and 7. A node trusts
 //! all of them, and gets its own certificate from the first. Every node starts with root key 7.
-//! `id ^ 1` is the ID of a node that doesn't exist, and `option(millis)` is a call's timeout.
+//! `id ^ 1` is the ID of a node that doesn't exist.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::runtime::{Builder, Handle};
 
-use super::harness::{Node, authorities, option, within_test_timeout};
+use super::harness::{Node, authorities, rpc_timeout_ms, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
 use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::peers::NodeRef;
@@ -66,10 +66,12 @@ async fn raft_runs_over_the_transport() {
     let purged = purged.metrics(|metrics| metrics.purged.is_some(), "purged");
     within_test_timeout(purged).await.expect("purged");
 
-    let learner = one.raft.add_learner(two.id, two.member.clone(), true);
+    let learner = one
+        .raft
+        .add_learner(two.id, two.member.clone(), /* blocking */ true);
     within_test_timeout(learner).await.expect("a learner");
     let voters = BTreeSet::from([one.id, two.id]);
-    within_test_timeout(one.raft.change_membership(voters, false))
+    within_test_timeout(one.raft.change_membership(voters, /* retain */ false))
         .await
         .expect("voters");
 
@@ -96,19 +98,24 @@ async fn raft_runs_over_the_transport() {
     within_test_timeout(elected).await;
 }
 
+/// Leadership checks use the connection that is already open for all Raft calls, and dial no new
+/// one.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_checks_and_votes_share_a_connection() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     one.bootstrap_cluster().await;
-    let learner = one.raft.add_learner(two.id, two.member.clone(), true);
+    let learner = one
+        .raft
+        .add_learner(two.id, two.member.clone(), /* blocking */ true);
     within_test_timeout(learner).await.expect("a learner");
     let voters = BTreeSet::from([one.id, two.id]);
-    within_test_timeout(one.raft.change_membership(voters, false))
+    within_test_timeout(one.raft.change_membership(voters, /* retain */ false))
         .await
         .expect("voters");
     let dial_count = one.connector.dial_count();
     for _ in 0..20 {
-        // Retry, because on a busy machine a response may arrive too late.
+        // `get_read_log_id` checks the leadership with a round of heartbeats. Retry, because on a
+        // busy machine a response may arrive too late.
         within_test_timeout(async { while one.raft.get_read_log_id().await.is_err() {} }).await;
     }
     assert_eq!(one.connector.dial_count(), dial_count);
@@ -121,19 +128,19 @@ async fn a_call_in_the_name_of_another_node_is_refused() {
     for forged_id in [two.id, one.id ^ 1] {
         let request = VoteRequest::new(Vote::new(5, forged_id), None);
         let refused = client
-            .vote(request, option(10_000))
+            .vote(request, rpc_timeout_ms(10_000))
             .await
             .expect_err("refused")
             .to_string();
         assert!(refused.contains("named in its certificate"), "{refused}");
         let request = heartbeat(Vote::new_committed(5, forged_id));
-        let refused = client.append_entries(request, option(10_000)).await;
+        let refused = client.append_entries(request, rpc_timeout_ms(10_000)).await;
         assert!(matches!(refused, Err(RPCError::Unreachable(_))));
     }
     let metrics = two.raft.metrics().borrow().clone();
     assert_eq!(metrics.vote, Vote::default());
     let own = heartbeat(Vote::new_committed(5, one.id));
-    let response = client.append_entries(own, option(10_000)).await;
+    let response = client.append_entries(own, rpc_timeout_ms(10_000)).await;
     assert_eq!(
         response.expect("a response"),
         AppendEntriesResponse::Success
@@ -356,6 +363,11 @@ async fn an_idle_connection_is_closed_once_its_root_key_is_untrusted() {
 async fn a_connection_is_used_until_its_successor_is_open() {
     /// Address on which no node can listen.
     const NOWHERE: &str = "127.0.0.1:0";
+    /// The root key with which both nodes start.
+    const OLD_KEY: u8 = 7;
+    const NEW_KEY: u8 = 8;
+    const UNRELATED_KEY: u8 = 9;
+
     let (one, two) = (Node::start("one").await, Node::start("two").await);
     let address = &two.member.cluster_address;
     let read_index = || one.dialer.read_index(two.id, &two.member, CALL_TIMEOUT);
@@ -366,27 +378,35 @@ async fn a_connection_is_used_until_its_successor_is_open() {
     };
     assert!(matches!(read_index().await, Err(ClusterError::NotLeader)));
 
-    // No new connection can be opened, so the old one stays in use while root key 7 is trusted.
-    // Each round issues a new certificate: twice for the same root key, then for changed ones.
+    // No new connection can be opened, so the old one stays in use while `OLD_KEY` is trusted. Each
+    // round issues a new certificate: twice for the same root key, then for changed ones.
     one.connector.redirect(address, NOWHERE.to_owned());
-    for root_keys in [&[7][..], &[7], &[8, 7], &[7, 8]] {
+    for root_keys in [
+        &[OLD_KEY][..],
+        &[OLD_KEY],
+        &[NEW_KEY, OLD_KEY],
+        &[OLD_KEY, NEW_KEY],
+    ] {
         renew(root_keys);
         let result = read_index().await;
         assert!(matches!(result, Err(ClusterError::NotLeader)), "{result:?}");
     }
 
-    // The open connection uses the old key, which the other node no longer trusts.
+    // Connections can be opened again. The called node stops trusting `OLD_KEY`, which the open
+    // connection uses. Calls may fail until a connection with `NEW_KEY` has replaced it.
     one.connector.remove_redirect(address);
-    renew(&[8, 7]);
+    renew(&[NEW_KEY, OLD_KEY]);
     two.tls
-        .replace_authorities(authorities(&[8]))
+        .replace_authorities(authorities(&[NEW_KEY]))
         .expect("replaced");
-    let retries = async { while !matches!(read_index().await, Err(ClusterError::NotLeader)) {} };
-    within_test_timeout(retries).await;
+    let until_call_gets_through =
+        async { while !matches!(read_index().await, Err(ClusterError::NotLeader)) {} };
+    within_test_timeout(until_call_gets_through).await;
 
-    // The caller itself stops trusting root key 8, so it must not fall back to the open connection.
+    // The caller stops trusting `NEW_KEY`, which the open connection now uses. It must not fall
+    // back to that connection, although it can't open a new one.
     one.connector.redirect(address, NOWHERE.to_owned());
-    renew(&[9]);
+    renew(&[UNRELATED_KEY]);
     let result = read_index().await;
     assert!(
         matches!(result, Err(ClusterError::LeaderUnreachable(_))),
@@ -403,7 +423,7 @@ async fn a_stopped_node_is_unreachable() {
     assert!(two.serving.await.is_err());
     for _ in 0..3 {
         let request = heartbeat(Vote::new_committed(1, one.id));
-        let error = client.append_entries(request, option(10_000)).await;
+        let error = client.append_entries(request, rpc_timeout_ms(10_000)).await;
         let unreachable = |error: &Unreachable| error.to_string().contains("refused");
         assert!(
             matches!(&error, Err(RPCError::Unreachable(error)) if unreachable(error)),

@@ -1,4 +1,4 @@
-//! Tests a leader that is killed and restarts.
+//! Tests a node that starts on the disk of a leader that was killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +26,11 @@ async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
         state,
         handle,
     } = open(folder.path(), Arc::new(NoopDiskHooks)).await;
+
+    // Write the disk of a killed leader of term 1: its vote and ten entries, but no commit index.
     let id = handle.node_id();
-    let voters = BTreeSet::from([id, id ^ 1]);
+    let other_id = id ^ 1; // Any ID that differs from `id`.
+    let voters = BTreeSet::from([id, other_id]);
     let members: BTreeMap<_, _> = voters.iter().map(|id| (*id, Member::default())).collect();
     let entry = |index, payload| Entry {
         log_id: LogId::new(CommittedLeaderId::new(1, id), index),
@@ -41,9 +44,10 @@ async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
     log.save_vote(&vote).await.expect("a vote");
     log.blocking_append(entries).await.expect("written");
 
-    // The other voter has not yet acknowledged any entries.
-    let (_silent, other) = FakeVoter::new(false);
-    let raft = Raft::new(id, config(), other, log, state)
+    // Start Raft with a network that simulates the other voter. That voter grants its vote, but
+    // accepts no entries, so nothing is committed.
+    let (_accepts_entries, network) = FakeVoter::new(/* accepts_entries */ false);
+    let raft = Raft::new(id, config(), network, log, state)
         .await
         .expect("consensus");
     raft.trigger().elect().await.expect("consensus");

@@ -16,7 +16,7 @@ use openraft::network::RaftNetwork as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 
-use super::harness::{Node, form_cluster, option, within_test_timeout};
+use super::harness::{Node, form_cluster, rpc_timeout_ms, within_test_timeout};
 use crate::peers::PeerClient as _;
 
 fn keyring(seed: u8) -> Keyring {
@@ -92,7 +92,9 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         }
 
         let mut client = peer.client_of(leader).await;
-        let appended = client.append_entries(append.clone(), option(10_000)).await;
+        let appended = client
+            .append_entries(append.clone(), rpc_timeout_ms(10_000))
+            .await;
         let is_refused = format!("{appended:?}").contains("no root key in common");
         assert_eq!(is_refused, !is_accepted, "{root_key:?}: {appended:?}");
     }
@@ -145,7 +147,9 @@ async fn an_empty_node_takes_no_admin_from_a_node_without_the_root_key() {
         }
 
         let mut client = sender.client_of(&empty).await;
-        let appended = client.append_entries(append.clone(), option(10_000)).await;
+        let appended = client
+            .append_entries(append.clone(), rpc_timeout_ms(10_000))
+            .await;
         let snapshot = sender
             .raft
             .get_snapshot()
@@ -153,7 +157,12 @@ async fn an_empty_node_takes_no_admin_from_a_node_without_the_root_key() {
             .expect("read")
             .expect("a snapshot");
         let installed = client
-            .full_snapshot(vote, snapshot, std::future::pending(), option(10_000))
+            .full_snapshot(
+                vote,
+                snapshot,
+                std::future::pending(),
+                rpc_timeout_ms(10_000),
+            )
             .await;
 
         for result in [format!("{appended:?}"), format!("{installed:?}")] {

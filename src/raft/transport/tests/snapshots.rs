@@ -11,14 +11,14 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::elections::{start_three_voters, would_vote};
-use super::harness::{Node, option, within_test_timeout};
+use super::harness::{Node, rpc_timeout_ms, within_test_timeout};
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::dial::link::CallError;
 use crate::transport::proto::install_snapshot_request::Part;
 use crate::transport::proto::raft_service_client::RaftServiceClient;
 use crate::transport::{convert, proto};
 
-const LONG: std::time::Duration = std::time::Duration::from_secs(30);
+const LONG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Returns the header of a snapshot that `from` sends as leader, and that announces `bytes` bytes.
 fn header(from: &Node, bytes: u64) -> Part {
@@ -58,12 +58,15 @@ async fn send(
     parts: mpsc::Receiver<proto::InstallSnapshotRequest>,
 ) -> Result<proto::InstallSnapshotResponse, CallError> {
     let links = from.dialer.links(to.id, &to.member);
-    let call = links.snapshots.call(LONG, LONG, |channel| async {
-        let parts = ReceiverStream::new(parts);
-        RaftServiceClient::new(channel)
-            .install_snapshot(parts)
-            .await
-    });
+    let connect_timeout = LONG_TIMEOUT;
+    let call = links
+        .snapshots
+        .call(connect_timeout, LONG_TIMEOUT, |channel| async {
+            let parts = ReceiverStream::new(parts);
+            RaftServiceClient::new(channel)
+                .install_snapshot(parts)
+                .await
+        });
     within_test_timeout(call).await
 }
 
@@ -177,7 +180,9 @@ async fn stalled_snapshots_do_not_block_other_calls() {
                 entries: Vec::new(),
                 leader_commit: None,
             };
-            let result = client.append_entries(heartbeat, option(10_000)).await;
+            let result = client
+                .append_entries(heartbeat, rpc_timeout_ms(10_000))
+                .await;
             assert_eq!(result.expect("a response"), AppendEntriesResponse::Success);
         }
         drop(release_sender);
@@ -219,47 +224,54 @@ async fn receiving_a_snapshot_counts_as_leader_contact() {
     within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 }
 
-/// The snapshot's state alone may look like a valid successor. Only the leaders of its log reveal a
-/// different history.
+/// The state in a snapshot may look as if it had evolved from the receiver's state. Only the list
+/// of the leaders that wrote its entries reveals that it has another history.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
     let mut nodes = [Node::start("one").await, Node::start("two").await];
-    // Of two votes in the same term, the one for the higher node ID counts as later.
+    // The sender needs the later vote, or the receiver would simply ignore it. Of two votes in the
+    // same term, the one for the higher node ID counts as later.
     nodes.sort_by_key(|node| node.id);
-    let [newest, old] = &nodes;
+    let [receiver, sender] = &nodes;
 
-    // Each node founds its own cluster. `old` writes the longer log, but lacks the entry that
-    // `newest` has committed.
-    newest.bootstrap_cluster().await;
-    let committed = newest.write(1).await;
+    // Each node founds its own cluster. `sender` writes the longer log, but lacks the entry that
+    // `receiver` has committed.
+    receiver.bootstrap_cluster().await;
+    let committed = receiver.write(1).await;
 
-    old.bootstrap_cluster().await;
+    sender.bootstrap_cluster().await;
     let mut last = 0;
     while last <= committed {
-        last = old.write(2).await;
+        last = sender.write(2).await;
     }
 
-    old.raft
+    sender
+        .raft
         .trigger()
         .snapshot()
         .await
         .expect("Raft is running");
-    let vote = old
+    let vote = sender
         .raft
-        .wait(Some(LONG))
+        .wait(Some(LONG_TIMEOUT))
         .metrics(|metrics| metrics.snapshot.is_some(), "a snapshot")
         .await
         .expect("a snapshot")
         .vote;
-    let snapshot = old
+    let snapshot = sender
         .raft
         .get_snapshot()
         .await
         .expect("Raft is running")
         .expect("a snapshot");
 
-    let mut client = old.client_of(newest).await;
-    let transfer = client.full_snapshot(vote, snapshot, std::future::pending(), option(10_000));
+    let mut client = sender.client_of(receiver).await;
+    let transfer = client.full_snapshot(
+        vote,
+        snapshot,
+        std::future::pending(),
+        rpc_timeout_ms(10_000),
+    );
     let refused = within_test_timeout(transfer)
         .await
         .expect_err("the snapshot is rejected")
@@ -268,6 +280,6 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
         refused.contains("diverges from the log of this node"),
         "{refused}"
     );
-    let applied = newest.storage.applied().load().last_applied;
+    let applied = receiver.storage.applied().load().last_applied;
     assert_eq!(applied.map(|last| last.index), Some(committed));
 }

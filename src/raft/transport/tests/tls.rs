@@ -2,6 +2,9 @@
 //!
 //! `node(1, 7)` is the node with the ID 1 whose certificate authority derives from the root key 7.
 //! Nodes with the same root key belong to the same cluster.
+//!
+//! A certificate is valid from one day before it is issued, which tolerates that much clock skew,
+//! until seven days after. A node renews its certificate after one day.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,7 +84,7 @@ async fn connect_to_server(client: Arc<ClientConfig>, server: &ClusterTls) -> Ha
             .accept(socket)
             .await
             .map_err(|error| error.to_string())?;
-        let peer = tls.peer_of(stream.get_ref().1, false);
+        let peer = tls.peer_of(stream.get_ref().1, /* dialed */ false);
         // Ignore errors: the client may already have disconnected.
         let _ = stream.write_all(b"!").await;
         let _ = stream.shutdown().await;
@@ -163,8 +166,10 @@ async fn a_failed_handshake_is_explained_on_both_ends() {
     for text in [client, server] {
         assert!(text.contains("`cluster.root_key` and"), "{text}");
     }
-    let tomorrow = node_at(2, 7, &TestClock::at(NOW + 2 * DAY));
-    let (client, server) = handshake_errors(&node(1, 7), &tomorrow).await;
+
+    // The server's clock is two days ahead, which exceeds the tolerated skew.
+    let ahead = node_at(2, 7, &TestClock::at(NOW + 2 * DAY));
+    let (client, server) = handshake_errors(&node(1, 7), &ahead).await;
     assert!(
         client.contains(" is not valid before 2027-01-1"),
         "{client}"
@@ -303,8 +308,8 @@ async fn clock_skew_is_tolerated_but_expired_certificates_are_rejected() {
         assert!(result.has_response && result.peer.is_ok(), "{hours} h");
     }
 
-    // Present an eight-day-old certificate. Both clocks are right, so that the client accepts the
-    // server's certificate.
+    // Present an eight-day-old certificate, which expired a day ago. Both clocks are right, so that
+    // the client accepts the server's certificate.
     let client_clock = TestClock::at(NOW - 8 * DAY);
     let old = node_at(2, 7, &client_clock);
     let (config, _) = old.client_config(Some(1)).expect("settings");
@@ -321,8 +326,12 @@ async fn certificates_are_renewed_before_they_expire() {
     let clock = TestClock::at(NOW);
     let member = node_at(1, 7, &clock);
     assert!(!member.renew_if_due().expect("the check succeeds"));
+
+    // The certificate has passed the renewal age.
     clock.set(NOW + 2 * DAY);
     assert!(member.renew_if_due().expect("renewed"));
+
+    // The first certificate has expired by now, but the renewed one is still valid.
     clock.set(NOW + 8 * DAY);
     let other = node_at(2, 7, &clock);
     let result = dial(&other, Some(1), &member).await;
