@@ -106,7 +106,7 @@ impl ClientProblems {
         let decision = tables.log.decide(problem, recent_count, now);
         drop(tables);
 
-        if let LogDecision::LimitExceeded { client, lines } = &decision {
+        if let LogDecision::FirstOverBudget { client, lines } = &decision {
             tracing::warn!(
                 cause = problem.kind.as_str(),
                 "{client} has reached its limit of {lines} log lines an hour for this cause; \

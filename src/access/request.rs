@@ -111,8 +111,8 @@ pub struct Request<'a> {
     pub(crate) is_authorized: bool,
     /// Whether this node had caught up with the cluster's policies when it checked the request.
     pub(crate) has_current_policies: bool,
-    /// Whether the client is unknown to this node, meaning that it has no policy and is not the
-    /// admin. Audit records for unknown clients are rate-limited.
+    /// Whether a check has found that the client has no policy and is not the admin. Audit records
+    /// for such clients are rate-limited. False if there was no check, as on a public route.
     pub(crate) is_unknown_client: bool,
     /// The audit log, if one is configured.
     pub(crate) audit_log: Option<&'a AuditLog>,
@@ -160,22 +160,23 @@ impl<'a> Request<'a> {
         self.info.path.get(self.info.key_at?..)
     }
 
-    /// Describes a problem of this request's client.
+    /// Describes a problem of this request's client, such as a denial, for the error log.
     ///
-    /// `has_rights` is whether the client has proven to be an admin or to have a policy. If not, it
-    /// shares the log limits of its address. The caller decides this, because the field
-    /// `is_unknown_client` is also false if the client was never checked, as on a public route.
+    /// `has_rights` is whether the client has proven to be an admin or to have a policy. Only such
+    /// a client has its own budget of log lines. Other clients share that of their address.
     pub(crate) fn problem<'p>(
         &'p self,
         kind: ClientProblemKind,
         message: &'p str,
         has_rights: bool,
     ) -> ClientProblem<'p> {
-        // Problems of one client with the same topic are logged only once.
-        let is_anonymous = self.identity.is_unknown();
+        // The topic identifies repetitions: a client's problems with one topic are logged once.
+        let has_no_identity = self.identity.is_unknown();
         let topic = if has_rights {
+            // Each path, or each missing rule, is a separate problem.
             self.rule_to_suggest.unwrap_or(&self.info.path)
-        } else if is_anonymous {
+        } else if has_no_identity {
+            // Only the message tells such clients apart.
             message
         } else {
             // An identity without a policy is denied for the same reason on every path, so all its
@@ -389,11 +390,12 @@ pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
 /// Returns whether a change with these `effects` may have been made, although it ends with the
 /// error `status`.
 ///
-/// After a refusal (4xx), only an *unsettled* write counts: one that is still in flight, or whose
-/// outcome is unknown. Writes that have succeeded only prepared the refused change, for example by
-/// locking the key's name.
+/// If the server has refused the request, only an *unsettled* write counts: one that is still in
+/// flight, or whose outcome is unknown. Writes that have succeeded only prepared the refused
+/// change, for example by locking the key's name.
 pub(crate) fn is_result_unknown(effects: &Effects, status: u16) -> bool {
-    // The statuses from 499 on mean that the client has disconnected, or the server has failed.
+    // A refusal has a status below `CLIENT_CLOSED_REQUEST` (499), unlike a disconnect or a failure
+    // of the server.
     let is_refusal = status < CLIENT_CLOSED_REQUEST;
     if is_refusal {
         effects.has_unsettled_write()

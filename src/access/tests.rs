@@ -40,12 +40,23 @@ fn peer(identity: &str) -> Peer {
     }
 }
 
+/// Starts capturing audit records. The tests read no audit events, so their queue is minimal.
+fn start_recorder() -> CapturingAuditSink {
+    CapturingAuditSink::start(/* capacity */ 1)
+}
+
+/// Returns a configuration in which `root` is the admin, and the client `app` has these rules.
+fn policies_of_app(allow: Vec<String>, deny: Vec<String>) -> PolicySet {
+    let name = "app".to_owned();
+    let identities = vec!["app".into()];
+    let policy = (name, allow, deny, identities);
+    PolicySet::new("root".into(), Timestamp::ZERO, [policy].into_iter()).expect("policies")
+}
+
 /// Creates a guard where `root` is the admin and `app` may do everything that a policy can allow.
 fn guard(recorder: &CapturingAuditSink) -> Guard {
-    let allow = vec!["/*".to_owned()];
-    let app = ("app".to_owned(), allow, Vec::new(), vec!["app".into()]);
-    let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
-    let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
+    let policies = policies_of_app(vec!["/*".to_owned()], /* deny */ Vec::new());
+    let authorizer = Authorizer::new(Published::new(policies));
     Guard::new(authorizer, recorder.sink(), Handle::current())
 }
 
@@ -87,7 +98,7 @@ impl From<AuditLogUnwritable> for FakeFailure {
 
 #[tokio::test]
 async fn rejected_requests_are_recorded_and_logged() {
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let guard = guard(&recorder);
     let check = |peer: &Peer, access| {
         let mut request = receive(&guard, peer, "/v1/backup");
@@ -142,7 +153,7 @@ async fn rejected_requests_are_recorded_and_logged() {
     assert_eq!(recorder.requests().await, requests);
 }
 
-/// A fake cluster that assigned a policy to `amy`.
+/// A fake cluster from which a node gets its policies. By default, it has no quorum.
 #[derive(Clone, Default)]
 struct FakePolicySource {
     is_outdated: Arc<AtomicBool>,
@@ -190,34 +201,34 @@ fn policies_allowing(identities: &[&str]) -> ReplicatedPolicies {
     std::iter::once(policy).chain(assignments).collect()
 }
 
-/// The outcome of all checks of a request.
+/// How a node has decided about a request, and with which result.
 #[derive(PartialEq, Debug)]
-enum Outcome {
+enum Decision {
     /// The node has decided with its own copy of the policies.
-    Local(Decision),
+    Local(Result<(), Refusal>),
     /// The first check was undecided, and the node has tried to catch up with the leader.
-    AfterBarrier(Decision),
+    AfterBarrier(Result<(), Refusal>),
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Decision {
-    /// The request is allowed. `second_path` is the result of a second check, for a path that only
-    /// the policy of `app` allows.
-    Allowed {
-        second_path: Result<(), Refusal>,
-    },
-    Refused(Refusal),
+/// Authorizes `request` as a front end does.
+async fn authorize<'a>(guard: &'a Guard, request: &mut Request<'a>) -> Decision {
+    let result = guard.check(request, Access::Authorized);
+    if result == Err(Refusal::Undecided) {
+        Decision::AfterBarrier(guard.check_again(request, Access::Authorized).await)
+    } else {
+        Decision::Local(result)
+    }
 }
 
 /// Clients treat a denial as final, so the node first checks whether the cluster has changed their
 /// permissions. It does so with a *read barrier*: it catches up with the leader's policies.
 #[tokio::test]
 async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
-    use Decision::{Allowed, Refused};
-    use Outcome::{AfterBarrier, Local};
+    use Decision::{AfterBarrier, Local};
+    use Refusal::{NotAllowed, Undecided};
 
     const KEY: &str = "/v1/key/create/x";
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let configured = guard(&recorder).authorizer.policies();
     let policies = Published::new(configured.with_replicated(policies_allowing(&["amy"])));
     let authorizer = Authorizer::new(policies.clone());
@@ -228,74 +239,58 @@ async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     authorizer.set_policy_source(source.clone());
     let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
 
-    // Checks a request of `identity` to create a key. If that is allowed, also checks whether the
-    // client may read a policy.
-    let check = async |identity: &str| {
+    let create_key = async |identity: &str| {
         let peer = peer(identity);
         let mut request = receive(&guard, &peer, KEY);
-        let mut result = guard.check(&mut request, Access::Authorized);
-        let needs_barrier = result == Err(Refusal::Undecided);
-        if needs_barrier {
-            result = guard.check_again(&mut request, Access::Authorized).await;
-        }
+        authorize(&guard, &mut request).await
+    };
+    // The body of a request may name a second key, which needs another check. That check runs its
+    // own barrier if necessary. Here it is for a path that only the policy of `app` allows.
+    let use_second_path = async |identity: &str| {
+        let peer = peer(identity);
+        let mut request = receive(&guard, &peer, KEY);
+        let (Local(result) | AfterBarrier(result)) = authorize(&guard, &mut request).await;
+        assert_eq!(result, Ok(()));
+        guard
+            .check_second_key(&request, "/v1/policy/read/", "x")
+            .await
+    };
+    assert_eq!(Undecided.status(), 503);
 
-        let decision = match result {
-            Ok(()) => Allowed {
-                second_path: guard
-                    .check_second_key(&request, "/v1/policy/read/", "x")
-                    .await,
-            },
-            Err(refusal) => Refused(refusal),
-        };
-        if needs_barrier {
-            AfterBarrier(decision)
-        } else {
-            Local(decision)
-        }
-    };
-
-    let both_allowed = Allowed {
-        second_path: Ok(()),
-    };
-    let second_undecided = Allowed {
-        second_path: Err(Refusal::Undecided),
-    };
-    let second_denied = Allowed {
-        second_path: Err(Refusal::NotAllowed),
-    };
-    let undecided = Refused(Refusal::Undecided);
-    let denied = Refused(Refusal::NotAllowed);
-    assert_eq!(Refusal::Undecided.status(), 503);
-
-    // Without a quorum. `app` has a configured policy, `amy` a replicated one, and `ben` none.
-    assert_eq!(check("app").await, Local(both_allowed));
-    // The policy of `amy` doesn't allow the second path, and that denial can't be confirmed.
-    assert_eq!(check("amy").await, Local(second_undecided));
-    assert_eq!(check("ben").await, AfterBarrier(undecided));
+    // Without a quorum, no denial can be confirmed. `app` has a configured policy, `amy` a
+    // replicated one, and `ben` none.
+    assert_eq!(create_key("app").await, Local(Ok(())));
+    assert_eq!(use_second_path("app").await, Ok(()));
+    assert_eq!(create_key("amy").await, Local(Ok(())));
+    assert_eq!(use_second_path("amy").await, Err(Undecided));
+    assert_eq!(create_key("ben").await, AfterBarrier(Err(Undecided)));
 
     // From here to the end, the node's policies count as outdated, so it must confirm even what a
     // replicated policy allows.
     source.is_outdated.store(true, Ordering::Relaxed);
-    assert_eq!(check("app").await, Local(both_allowed));
-    assert_eq!(check("amy").await, AfterBarrier(undecided));
+    assert_eq!(create_key("app").await, Local(Ok(())));
+    assert_eq!(use_second_path("app").await, Ok(()));
+    assert_eq!(create_key("amy").await, AfterBarrier(Err(Undecided)));
 
     // With a quorum and unchanged policies.
     *source.current_policies.lock().expect("the lock") = Some(policies_allowing(&["amy"]));
-    assert_eq!(check("amy").await, AfterBarrier(second_denied));
-    assert_eq!(check("ben").await, AfterBarrier(denied));
+    assert_eq!(create_key("amy").await, AfterBarrier(Ok(())));
+    assert_eq!(use_second_path("amy").await, Err(NotAllowed));
+    assert_eq!(create_key("ben").await, AfterBarrier(Err(NotAllowed)));
 
     // The cluster has moved the policy from `amy` to `ben`.
     *source.current_policies.lock().expect("the lock") = Some(policies_allowing(&["ben"]));
-    assert_eq!(check("amy").await, AfterBarrier(denied));
-    assert_eq!(check("ben").await, AfterBarrier(second_denied));
+    assert_eq!(create_key("amy").await, AfterBarrier(Err(NotAllowed)));
+    assert_eq!(create_key("ben").await, AfterBarrier(Ok(())));
+    assert_eq!(use_second_path("ben").await, Err(NotAllowed));
 }
 
 /// Clients without a policy can't push other clients' records out of the audit log, even without a
-/// quorum.
+/// quorum. Here each request fails in `check_again`, after an attempt to catch up.
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_without_a_quorum() {
     const REQUESTS: usize = 2000;
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let guard = guard(&recorder);
     guard.authorizer.set_policy_source(FakePolicySource {
         policies: Some(Published::new((*guard.authorizer.policies()).clone())),
@@ -315,7 +310,7 @@ async fn records_of_unknown_clients_are_rate_limited_without_a_quorum() {
 
 #[tokio::test]
 async fn a_rejection_before_authorization_is_recorded() {
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let guard = guard(&recorder);
     let app = peer("app");
     let mut request = receive(&guard, &app, "/v1/status");
@@ -333,7 +328,7 @@ async fn a_rejection_before_authorization_is_recorded() {
 
 #[tokio::test]
 async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let guard = guard(&recorder);
     let app = peer("app");
 
@@ -379,7 +374,7 @@ async fn the_outcome_of_a_change_is_recorded_after_its_client_disconnects() {
 #[tokio::test]
 async fn only_records_of_unknown_clients_are_rate_limited() {
     const REQUESTS: usize = 2000;
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let guard = guard(&recorder);
     let refuse = |identity: &str| {
         let peer = peer(identity);
@@ -414,12 +409,11 @@ async fn only_records_of_unknown_clients_are_rate_limited() {
 
 #[tokio::test]
 async fn the_log_says_that_a_rule_ignores_case() {
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let rules = |rule: &str| vec![rule.to_owned()];
     let (allow, deny) = (rules("/v1/key/*"), rules("/v1/key/delete/prod*"));
-    let app = ("app".to_owned(), allow, deny, vec!["app".into()]);
-    let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
-    let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
+    let policies = policies_of_app(allow, deny);
+    let authorizer = Authorizer::new(Published::new(policies));
     let guard =
         Guard::new(authorizer, recorder.sink(), Handle::current()).with_ignore_case_check(|| true);
     let lines = capture_log_lines(|log| {
@@ -442,7 +436,7 @@ async fn the_log_says_that_a_rule_ignores_case() {
 #[tokio::test]
 async fn success_records_of_unknown_clients_are_rate_limited() {
     const REQUESTS: usize = 2000;
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let guard = guard(&recorder);
     let path = "/v1/identity/self/describe";
 
@@ -480,11 +474,11 @@ async fn success_records_of_unknown_clients_are_rate_limited() {
 }
 
 /// A partitioned node can't know whether the cluster has assigned a policy to the client in the
-/// meantime.
+/// meantime. Here each request fails after the first check, without `check_again`.
 #[tokio::test]
 async fn records_of_unknown_clients_are_rate_limited_on_a_partitioned_node() {
     const REQUESTS: usize = 2000;
-    let recorder = CapturingAuditSink::start(1);
+    let recorder = start_recorder();
     let guard = guard(&recorder);
     guard
         .authorizer

@@ -1,5 +1,9 @@
 //! The handle that the API uses to submit audit events. If the bounded queue is full, requests are
 //! rejected so that no event is dropped.
+//!
+//! An *event* announces a successful change. The audit actor takes it from the queue, and sends it
+//! to the console and to the subscribers. A *record* is the line about one request in the
+//! [`AuditLog`], which is an optional file. Records don't pass through the queue.
 
 use std::sync::Arc;
 
@@ -25,7 +29,7 @@ impl AuditPermit {
     }
 }
 
-/// Handle for submitting audit events and audit records. Clones share the event queue.
+/// Handle that submits audit events, and gives access to the audit log. Clones share the queue.
 #[derive(Clone)]
 pub struct AuditSink {
     queue: mpsc::Sender<AuditEvent>,
@@ -39,8 +43,10 @@ impl AuditSink {
         queue: mpsc::Sender<AuditEvent>,
         subscribers: broadcast::Sender<Arc<AuditEvent>>,
     ) -> Self {
+        // A new recorder buffers its records until it learns whether there is an audit log. Tell it
+        // that there is none, until `with_audit_log` sets one.
         let own_changes = OwnChangeRecorder::default();
-        own_changes.connect(None);
+        own_changes.connect(/* log */ None);
 
         Self {
             queue,
@@ -127,7 +133,7 @@ mod tests {
 
     #[tokio::test]
     async fn draining_waits_until_every_event_is_received() {
-        let (queue, mut records) = mpsc::channel(3);
+        let (queue, mut events) = mpsc::channel(3);
         let sink = AuditSink::new(queue, broadcast::channel(1).0);
         sink.wait_until_drained().await;
         let permit = sink.reserve().expect("room");
@@ -135,12 +141,12 @@ mod tests {
         let sink_clone = sink.clone();
         let drain_task = task::spawn(async move { sink_clone.wait_until_drained().await });
         tokio::task::yield_now().await;
-        assert!(sink.reserve().is_err(), "no new records while it waits");
+        assert!(sink.reserve().is_err(), "no new events while it waits");
         permit.record(event());
         drop(unused_permit);
         tokio::task::yield_now().await;
-        assert!(!drain_task.is_finished(), "a record is still in the queue");
-        assert!(records.recv().await.is_some());
+        assert!(!drain_task.is_finished(), "an event is still in the queue");
+        assert!(events.recv().await.is_some());
         drain_task.await.expect("drained");
         assert!(sink.reserve().is_ok());
     }

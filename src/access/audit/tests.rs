@@ -35,6 +35,10 @@ use super::test_recorder::audit_log_settings;
 use super::verify::{Options, Problem, Report, VerificationFailure, verify};
 use super::writer;
 
+/// Name for a log file that a test moves away. It begins like the name of a rotated file, so that
+/// [`TestLog::files`] still includes the file.
+const MOVED_BUT_LISTED: &str = "audit.jsonl.0-moved";
+
 pub(super) fn record(number: usize) -> RequestRecord<'static> {
     RequestRecord {
         time: Timestamp {
@@ -139,6 +143,7 @@ impl TestLog {
                     .expect("a name")
                     .to_string_lossy()
                     .into_owned();
+                // A rotated file has a zero-padded number. The suffix `new` marks a temporary file.
                 name.strip_prefix("audit.jsonl.")
                     .is_some_and(|rest| rest.starts_with('0') && !rest.ends_with("new"))
             })
@@ -259,11 +264,14 @@ fn dropped_lines_are_reported() {
             let seq = u64::try_from(from).expect("a number");
             assert_eq!(finding.seq, Some(seq), "{from} {count}: {finding:?}");
 
-            // The finding names the last remaining line, or the first line after the hole.
-            let expected = if from + count == lines.len() {
-                (Problem::CutOff, seq)
+            // Line numbers start at 1, so the first dropped line had the number `seq + 1`.
+            let last_remaining_line = seq;
+            let line_after_hole = seq + 1;
+            let is_end_dropped = from + count == lines.len();
+            let expected = if is_end_dropped {
+                (Problem::CutOff, last_remaining_line)
             } else {
-                (Problem::Dropped, seq + 1)
+                (Problem::Dropped, line_after_hole)
             };
             assert_eq!((finding.problem, finding.line), expected, "{from} {count}");
         }
@@ -500,7 +508,7 @@ fn a_new_file_is_started_if_the_log_is_moved_or_removed() {
     let log = TestLog::new();
     let mut file = log.open();
     write(&mut file, 0..2);
-    let moved = log.dir.path().join("audit.jsonl.0-moved");
+    let moved = log.dir.path().join(MOVED_BUT_LISTED);
     std::fs::rename(log.path(), &moved).expect("moved");
     write(&mut file, 2..4);
     let report = log.verify();
@@ -627,7 +635,7 @@ async fn an_unwritable_log_rejects_requests_until_it_recovers() {
     let (audit_log, _metrics) = start_writer(&log, Mode::Required);
     write_one(&audit_log, 0).await.expect("written");
 
-    let moved_path = log.dir.path().join("audit.jsonl.0-moved");
+    let moved_path = log.dir.path().join(MOVED_BUT_LISTED);
     std::fs::rename(log.path(), &moved_path).expect("moved");
     std::fs::create_dir(log.path()).expect("in the way");
     assert!(write_one(&audit_log, 1).await.is_err(), "not written");
@@ -687,19 +695,25 @@ async fn a_key_that_is_removed_is_written_again() {
     let (audit_log, _metrics) = start_writer(&log, Mode::Required);
     write_one(&audit_log, 0).await.expect("written");
     let key = std::fs::read(log.key()).expect("a key");
+
+    // The next seal restores the key file.
     std::fs::remove_file(log.key()).expect("removed");
     write_one(&audit_log, 1).await.expect("written");
     while !log.key().exists() {
         polling::pause().await;
     }
+
+    // Closing the log restores it too.
     std::fs::remove_file(log.key()).expect("removed");
     audit_log.close(Duration::from_secs(10)).await;
     assert!(std::fs::read(log.key()).expect("a key") == key);
+
+    // The restored key continues the log, which gets a batch of three more requests.
     let mut file = log.open();
     write(&mut file, 1..2);
     file.close().expect("closed");
     let report = log.verify();
-    assert_eq!((report.finding, report.requests), (None, 5));
+    assert_eq!((report.finding, report.requests), (None, 2 + 3));
 }
 
 #[test]

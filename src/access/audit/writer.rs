@@ -10,9 +10,14 @@
 //! no record is lost when the disk recovers.
 //!
 //! In required mode, the server rejects requests while the log is unwritable. In best-effort mode,
-//! it continues to serve them. An unknown client is one that has no policy and is not an admin. The
-//! records of such clients are rate-limited, and this module calls the requests over that limit
-//! *denials*, after the field `denied` of the `lost` line.
+//! it continues to serve them.
+//!
+//! A `lost` line has three counts of requests without a record:
+//!
+//! * `lost`: the record was dropped for lack of space.
+//! * `refused`: the request was refused, because the log was unwritable.
+//! * `denied`: the request was *rate-limited*. The records of unknown clients, which have no policy
+//!   and are not admins, have a rate limit.
 
 mod start;
 
@@ -70,7 +75,9 @@ fn open(
     let mut log = LogFile::open(settings.file.clone(), key, &settings.node, archive)?;
     log.set_syslog(syslog.take());
     if let Some(chain) = &settings.previous_chain {
-        log.check_previous_run(chain);
+        // The setting is empty if the previous run left no complete log.
+        let previous_end = (!chain.is_empty()).then_some(chain.as_str());
+        log.check_previous_run(previous_end);
     }
 
     // Write an empty batch. This puts the file's header, and any `recovered` line that reports
@@ -101,7 +108,7 @@ fn open(
         settings: settings.clone(),
         sync_due: None,
         lost_since: Instant::now(),
-        denials_reported_at: None,
+        rate_limit_reported_at: None,
     };
 
     if let Some(error) = failure {
@@ -124,7 +131,7 @@ struct Writer {
     /// Start of the period that the next `lost` line covers.
     lost_since: Instant,
     /// When rate-limited requests from unknown clients were last reported in a `lost` line.
-    denials_reported_at: Option<Instant>,
+    rate_limit_reported_at: Option<Instant>,
 }
 
 /// The current failure to write the audit log.
@@ -160,15 +167,17 @@ impl Writer {
         }
     }
 
+    /// Pauses the thread. The pause ends early if a request waits for its record, a buffer fills
+    /// up, or a stop is requested.
     fn wait_for_work(&self, has_written: bool) {
-        // New records wake the thread only in `sleep`. In the other two cases, they accumulate: for
-        // a larger batch, or until the retry. A request that waits for its record, a buffer that
-        // fills up, and a stop request end any of the three pauses.
         if has_written {
+            // Let new records accumulate, for a larger batch.
             std::thread::park_timeout(AUDIT_BATCH_PAUSE);
         } else if self.is_blocked() {
+            // Let new records accumulate until the retry.
             std::thread::park_timeout(self.time_until_due());
         } else {
+            // The log is idle, so any new record wakes the thread.
             self.shared.intake.sleep(self.time_until_due());
         }
     }
@@ -213,10 +222,10 @@ impl Writer {
         // Retry a batch whose write has failed. Only if there is none, take new records from the
         // buffers.
         let has_records = !self.batch.is_empty() || shared.intake.take(&mut self.batch);
-        let is_denial_report_due = self.denials_due().is_some_and(|due| due <= now);
+        let is_rate_limit_report_due = self.rate_limit_report_due().is_some_and(|due| due <= now);
         // Even an empty batch is useful: it writes the `lost` line, and shows whether a failure is
         // over.
-        if has_records || is_denial_report_due || self.failure.is_some() {
+        if has_records || is_rate_limit_report_due || self.failure.is_some() {
             self.write_batch();
         }
 
@@ -255,7 +264,11 @@ impl Writer {
     fn time_until_due(&self) -> Duration {
         let due = match &self.failure {
             Some(failure) => Some(failure.retry_at),
-            None => self.sync_due.into_iter().chain(self.denials_due()).min(),
+            None => self
+                .sync_due
+                .into_iter()
+                .chain(self.rate_limit_report_due())
+                .min(),
         };
         due.map_or(IDLE_SLEEP, |due| {
             due.saturating_duration_since(Instant::now())
@@ -264,8 +277,8 @@ impl Writer {
 
     /// Returns when the next report of rate-limited requests from unknown clients is due, or `None`
     /// if there is nothing to report.
-    fn denials_due(&self) -> Option<Instant> {
-        let due = match self.denials_reported_at {
+    fn rate_limit_report_due(&self) -> Option<Instant> {
+        let due = match self.rate_limit_reported_at {
             Some(reported_at) => reported_at + AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL,
             // The first report is due at once, and `lost_since` is always in the past.
             None => self.lost_since,
@@ -281,11 +294,11 @@ impl Writer {
             return UnrecordedRequestCounts::default();
         }
 
-        // Lost records and rejected requests are always reported. Denials stay in their counter
-        // until their own report is due.
+        // `lost` and `refused` are always reported. Rate-limited requests stay in `denied` until
+        // their own report is due.
         let is_due = |due| due <= Instant::now();
         let unrecorded = self.shared.unrecorded_counts();
-        if self.denials_due().is_some_and(is_due) {
+        if self.rate_limit_report_due().is_some_and(is_due) {
             unrecorded
         } else {
             UnrecordedRequestCounts {
@@ -340,7 +353,7 @@ impl Writer {
 
         self.shared.subtract_reported(unrecorded);
         if unrecorded.denied > 0 {
-            self.denials_reported_at = Some(began);
+            self.rate_limit_reported_at = Some(began);
         }
 
         let sync_result = match self.settings.file.sync {
@@ -453,25 +466,13 @@ impl Writer {
             (true, Mode::BestEffort) => self.drop_records(),
         };
 
-        let unrecorded = self.shared.unrecorded_counts();
-        let since = self.lost_since;
-        if unrecorded != UnrecordedRequestCounts::default() {
-            let written = self
-                .log
-                .write(|chain, out| append_lost_line(chain, out, unrecorded, since));
-            // If lost records can't be reported, a `close` line would make the log look complete.
-            // Leave it unclosed, so that the next start reports a gap. Ignore the error if the line
-            // only counts rejected or rate-limited requests.
-            if unrecorded.lost > 0 {
-                written?;
-            }
-        }
-
+        self.write_last_lost_line()?;
         self.log.close()?;
+
         // Publish where the hash chain ends, so that the next start can check that it continues
-        // this log. Don't publish it if the `recovered` line about an earlier gap was never
-        // written: the next start must then report a gap.
-        if !self.log.has_unwritten_finding() {
+        // this log. Without this value, the next start reports a gap. That is intended if this run
+        // has found a gap at its own start, but could not write the `recovered` line about it.
+        if !self.log.is_recovered_line_pending() {
             self.shared
                 .closed_chain
                 .get_or_init(|| self.log.chain_end());
@@ -483,6 +484,24 @@ impl Writer {
                 "{dropped} buffered records were not written"
             ))),
         }
+    }
+
+    /// Writes a `lost` line for the unrecorded requests that have not been reported yet, if any.
+    ///
+    /// Fails only if dropped records remain unreported. The log must then stay unclosed, so that
+    /// the next start reports a gap.
+    fn write_last_lost_line(&mut self) -> io::Result<()> {
+        let unrecorded = self.shared.unrecorded_counts();
+        if unrecorded == UnrecordedRequestCounts::default() {
+            return Ok(());
+        }
+
+        let since = self.lost_since;
+        let written = self
+            .log
+            .write(|chain, out| append_lost_line(chain, out, unrecorded, since));
+        // Ignore the error if the line only counts refused or rate-limited requests.
+        if unrecorded.lost > 0 { written } else { Ok(()) }
     }
 
     /// Discards all buffered records and returns their number.

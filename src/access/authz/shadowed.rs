@@ -93,7 +93,8 @@ fn clients_with_replaced_rights(set: &PolicySet) -> BTreeMap<&str, Vec<String>> 
     let stored_rules = |name: &str| Some(&*set.replicated().policy(name)?.policy);
     let mut affected = BTreeMap::<&str, Vec<String>>::new();
 
-    // Identities to which the configuration gives other rules. The configured admin loses nothing.
+    // Identities to which the configuration gives other rules. The admin in the configuration file
+    // (`is_admin`) loses nothing.
     for (identity, assigned) in set.replicated().assignments() {
         let rules_in_effect = set.assigned_policy(identity).map(|current| current.policy);
         let is_overridden = set.overrides_assignment(identity, assigned) && !set.is_admin(identity);
@@ -103,11 +104,13 @@ fn clients_with_replaced_rights(set: &PolicySet) -> BTreeMap<&str, Vec<String>> 
         }
     }
 
-    // Identities that the cluster stores as admins, but that have a policy too. The policy takes
-    // precedence, so they lose the rights of an admin.
-    for (identity, admin) in &set.replicated().admins {
-        if !set.is_any_admin(identity) {
-            let clients = affected.entry(&admin.policy).or_default();
+    // Identities that the cluster stores as admins. A policy in the configuration takes precedence,
+    // so an identity that has one is no longer an admin.
+    for (identity, stored_admin) in &set.replicated().admins {
+        let has_lost_admin_rights = !set.is_any_admin(identity);
+        if has_lost_admin_rights {
+            // The cluster stores an admin as an assignment of the pseudo-policy `(admin:NAME)`.
+            let clients = affected.entry(&stored_admin.policy).or_default();
             clients.push(identity.to_string());
         }
     }

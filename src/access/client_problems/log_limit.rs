@@ -1,13 +1,15 @@
-//! Limits the log lines about each client. A client with rights has its own limit. Clients without
-//! rights share the limits of their address.
+//! Limits the log lines about the *problems* of clients, such as denied requests.
 //!
-//! A client has rights if it is an admin or has a policy. Any other client can use a new identity
-//! for each request, and so use up the limit of its address. To keep such a flood from hiding a
-//! real client at the same address, an identity that keeps retrying may use further limits: one for
-//! each of the `RETURNING_THRESHOLDS` that its number of problems has reached.
+//! A client has *rights* if it is an admin or has a policy. Such a client has its own *budget* of
+//! lines per period. Clients without rights share the budgets of their address.
+//!
+//! A client without rights can use a new identity for each request, and so use up the budget of its
+//! address. Such a flood must not hide a real client at the same address. An identity that keeps
+//! retrying therefore gets access to further budgets: a second one after 3 problems, a third one
+//! after 10, and so on.
 //!
 //! The *topic* of a problem is a text that its repetitions have in common, such as the denied path.
-//! Within a limit, each topic of an identity is logged once per period.
+//! Within a budget, each topic of an identity is logged once per period.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -20,7 +22,7 @@ use keswick_wire::diagnosis::ClientProblemKind;
 
 use super::{ClientProblem, entry_of};
 
-/// Period in which each topic is logged once, and to which the limits apply.
+/// Period in which each topic is logged once, and to which the budgets apply.
 pub(super) const PERIOD: Duration = Duration::from_secs(60 * 60);
 
 /// Maximum number of lines per period and kind of problem for a client with rights.
@@ -32,24 +34,22 @@ pub(super) const LINES_PER_ADDRESS_MAX: usize = 100;
 /// Maximum number of lines per period about the malformed request bodies of a client with rights.
 const INVALID_BODY_LINES_MAX: usize = 100;
 
-/// Problem counts at which a client counts as returning. Each threshold has its own limit of lines,
-/// so a client that keeps retrying reaches a limit that a flood of short-lived identities has not
-/// used up.
+/// Numbers of problems at which an identity gets access to a further budget. A flood of short-lived
+/// identities can't use up these budgets.
 const RETURNING_THRESHOLDS: [u64; 4] = [3, 10, 30, 100];
 
-/// Clients without rights that share a limit. A limit for each identity would limit nothing,
-/// because a client can use a new identity for each request. Such a client only exhausts the limit
-/// for new identities.
+/// Clients without rights that share a budget. They get none of their own, because a client can use
+/// a new identity for each request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ClientGroup {
     WithoutIdentity,
     NewIdentities,
-    /// Identities that have had a problem at least this often, and that the limit for new
-    /// identities has kept out of the log.
+    /// Identities that have had a problem at least this often. They use this budget only after the
+    /// earlier ones are used up.
     ReturningIdentities(u64),
 }
 
-/// The client to which a limit applies.
+/// The client to which a budget belongs.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum LimitedClient {
     /// A client with rights.
@@ -80,15 +80,15 @@ impl fmt::Display for LimitedClient {
 #[derive(PartialEq, Eq)]
 pub(super) enum LogDecision {
     Log,
-    /// The problem is the first one beyond the client's limit of `lines`.
-    LimitExceeded {
+    /// The problem is the first one beyond the client's budget of `lines`.
+    FirstOverBudget {
         client: LimitedClient,
         lines: usize,
     },
     /// The problem has been logged in this period.
     Repetition,
-    /// The limit is exceeded, which has been reported.
-    BeyondLimit,
+    /// The budget is used up, and an earlier problem has reported that.
+    StillOverBudget,
 }
 
 /// Remembers what was logged about each client and kind of problem. The `Instant` is the last use
@@ -102,8 +102,8 @@ struct LoggedTopics {
     since: Option<Instant>,
     /// Hash of the identity and topic of each line.
     hashes: Vec<u64>,
-    /// Whether [`LogDecision::LimitExceeded`] has been returned in this period.
-    is_limit_reported: bool,
+    /// Whether [`LogDecision::FirstOverBudget`] has been returned in this period.
+    is_excess_reported: bool,
 }
 
 impl LogLimiter {
@@ -132,13 +132,14 @@ impl LogLimiter {
             return take_line(ClientGroup::WithoutIdentity);
         }
 
-        // Try the limit for new identities, and then that of each reached threshold, until one is
-        // not yet known to be used up.
+        // Begin with the budget for new identities. While the budget is used up, fall back to the
+        // next one that the identity has access to.
         let mut decision = take_line(ClientGroup::NewIdentities);
         for threshold in RETURNING_THRESHOLDS {
-            if decision == LogDecision::BeyondLimit && count >= threshold {
-                decision = take_line(ClientGroup::ReturningIdentities(threshold));
+            if decision != LogDecision::StillOverBudget || count < threshold {
+                break;
             }
+            decision = take_line(ClientGroup::ReturningIdentities(threshold));
         }
         decision
     }
@@ -176,11 +177,11 @@ impl LogLimiter {
             return LogDecision::Log;
         }
 
-        if logged.is_limit_reported {
-            return LogDecision::BeyondLimit;
+        if logged.is_excess_reported {
+            return LogDecision::StillOverBudget;
         }
-        logged.is_limit_reported = true;
-        LogDecision::LimitExceeded { client, lines }
+        logged.is_excess_reported = true;
+        LogDecision::FirstOverBudget { client, lines }
     }
 }
 

@@ -4,6 +4,9 @@
 //! Each line has the hash of the previous one, so a signed `seal` line covers all lines before it.
 //! After a seal, the head file is updated: it names the last line, so that truncation is detected.
 //!
+//! In *required mode*, a request fails if it can't be recorded, so disk space is preallocated. In
+//! *best-effort mode*, records may be lost, and the free space is only checked.
+//!
 //! Batches are all-or-nothing: a partial write is truncated before the next write. All functions in
 //! this module block.
 
@@ -31,8 +34,8 @@ pub(in crate::audit) struct LogFile {
     /// Formats the lines, and knows the sequence number and the hash that the next line needs.
     chain: Chain,
     chain_id: [u8; 16],
-    /// The file to which lines are appended. `None` between two files; `prepare` then opens the
-    /// next one.
+    /// The file to which lines are appended. `None` between two files, until
+    /// [`Self::ensure_open_file`] opens the next one.
     open: Option<OpenFile>,
     /// Reason for starting the next log file, which is recorded in that file's header.
     next_header_reason: &'static str,
@@ -98,12 +101,12 @@ struct RecoveryFinding {
     /// Length of the incomplete last line that was removed.
     cut_bytes: u64,
     /// First and last sequence number of the lines that the log has lost, if any.
-    missing: Option<(u64, u64)>,
+    missing_lines: Option<(u64, u64)>,
     /// Result of comparing the head file with the log.
     head: HeadFileState,
     /// Whether the audit log is undamaged, but doesn't have all records of the server's previous
     /// run, for example because the server ran with auditing disabled.
-    lacks_run: bool,
+    lacks_previous_run: bool,
 }
 
 impl LogFile {
@@ -132,7 +135,7 @@ impl LogFile {
         &mut self,
         lines: impl FnOnce(&mut Chain, &mut Vec<u8>),
     ) -> io::Result<()> {
-        self.prepare()?;
+        self.ensure_open_file()?;
 
         let before = self.chain.position;
         let mut buffer = std::mem::take(&mut self.buffer);
@@ -189,34 +192,38 @@ impl LogFile {
         synced
     }
 
-    /// Preallocates disk space for the audit records of in-flight requests. Returns `false` in
-    /// best-effort mode, without an open file, or if the file system can't preallocate. Fails if
-    /// the disk is too full.
+    /// Keeps a margin of disk space available after the end of the file, for the audit records of
+    /// in-flight requests. Fails if the disk is too full.
+    ///
+    /// Returns whether the margin is preallocated. It is not in best-effort mode, without an open
+    /// file, or if the file system can't preallocate.
     pub(in crate::audit) fn reserve(&mut self, mode: Mode) -> io::Result<bool> {
-        self.ensure_space(0, mode)
-    }
-
-    /// Checks that writing `next` more bytes leaves enough disk space for the cluster storage
-    /// (`settings.neighbor`). Without cluster storage, the audit log may fill the disk. The check
-    /// needs an open file, so it may rotate the current file and open the next one.
-    pub(in crate::audit) fn check_free_space(&mut self, next: u64) -> io::Result<()> {
-        if self.settings.neighbor.is_none() {
-            return Ok(());
-        }
-        self.prepare()?;
-        // In best-effort mode, the space is only checked, not preallocated.
-        self.ensure_space(next, Mode::BestEffort).map(drop)
-    }
-
-    /// Ensures that the disk has space for `next` more bytes. Returns whether it is preallocated.
-    fn ensure_space(&mut self, next: u64, mode: Mode) -> io::Result<bool> {
         let Some(open) = &mut self.open else {
             return Ok(false);
         };
 
         let neighbor = self.settings.neighbor.as_deref();
+        open.preallocation.ensure(
+            &open.file, open.bytes, /* write_bytes */ 0, mode, neighbor,
+        )
+    }
+
+    /// Checks that writing `bytes` more leaves enough disk space for the cluster storage
+    /// (`settings.neighbor`). Without cluster storage, the audit log may fill the disk. The check
+    /// needs an open file, so it may rotate the current file and open the next one.
+    pub(in crate::audit) fn check_free_space(&mut self, bytes: u64) -> io::Result<()> {
+        if self.settings.neighbor.is_none() {
+            return Ok(());
+        }
+
+        self.ensure_open_file()?;
+        let Some(open) = &mut self.open else {
+            return Ok(());
+        };
+
+        let neighbor = self.settings.neighbor.as_deref();
         open.preallocation
-            .ensure(&open.file, open.bytes, next, mode, neighbor)
+            .check_free(&open.file, open.bytes, bytes, neighbor)
     }
 
     /// Ends the file with a `close` line, so that the next start begins a new file.
@@ -262,7 +269,7 @@ impl LogFile {
         self.chain
             .append_signed(buffer, LineType::Recovered, |out| {
                 line::number_field(out, "cut_bytes", finding.cut_bytes);
-                if let Some((from, to)) = finding.missing {
+                if let Some((from, to)) = finding.missing_lines {
                     line::number_field(out, "missing_from", from);
                     line::number_field(out, "missing_to", to);
                 }
@@ -274,7 +281,7 @@ impl LogFile {
                     HeadFileState::Contradicts => "contradicts",
                 };
                 line::text_field(out, "head", head);
-                if finding.lacks_run {
+                if finding.lacks_previous_run {
                     line::text_field(out, "cause", line::UNRECORDED_RUN);
                 }
             });

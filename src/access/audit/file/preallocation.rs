@@ -32,7 +32,7 @@ pub(in crate::audit) struct Preallocation {
 }
 
 impl Preallocation {
-    /// Ensures that there is disk space for writing `next` bytes at offset `used`, and for further
+    /// Ensures that there is disk space for writing `write_bytes` at `offset`, and for further
     /// records after them. `neighbor` is the cluster's data directory if it is on the same disk.
     /// The free space that its [`DiskBudget`] needs is then left untouched.
     ///
@@ -41,13 +41,13 @@ impl Preallocation {
     pub(in crate::audit) fn ensure(
         &mut self,
         file: &File,
-        used: u64,
-        next: u64,
+        offset: u64,
+        write_bytes: u64,
         mode: Mode,
         neighbor: Option<&Path>,
     ) -> io::Result<bool> {
         let is_required = mode == Mode::Required;
-        let end_of_write = used.saturating_add(next);
+        let end_of_write = offset.saturating_add(write_bytes);
         // Nothing is to be done while the minimum remains available after this write.
         if end_of_write.saturating_add(AUDIT_PREALLOCATED_BYTES_MIN) <= self.end {
             return Ok(is_required);
@@ -61,15 +61,17 @@ impl Preallocation {
         let reserve_for = |purpose| budget.map_or(0, |budget| budget.reserve_for(purpose));
 
         // Normally, take a full step, and leave the space that the cluster needs for changes.
-        let mut step_bytes = PREALLOCATION_STEP_BYTES.saturating_add(next);
+        let mut step_bytes = PREALLOCATION_STEP_BYTES.saturating_add(write_bytes);
         let mut needed = step_bytes.saturating_add(reserve_for(DiskUse::Change));
 
         // If a required audit log fails, the server rejects even requests that only read. On a
         // nearly full disk, the log therefore takes a small step, and may use the space that is
-        // reserved for the cluster's changes.
+        // reserved for the cluster's changes. `DiskUse::Reads` is the purpose of such writes, on
+        // which reads depend.
         if free < needed && is_required && budget.is_some() {
-            step_bytes = (AUDIT_PREALLOCATED_BYTES_MIN + SMALL_STEP_BYTES).saturating_add(next);
-            let already_allocated = self.end.saturating_sub(used);
+            step_bytes =
+                (AUDIT_PREALLOCATED_BYTES_MIN + SMALL_STEP_BYTES).saturating_add(write_bytes);
+            let already_allocated = self.end.saturating_sub(offset);
             let additional_bytes = step_bytes.saturating_sub(already_allocated);
             needed = additional_bytes.saturating_add(reserve_for(DiskUse::Reads));
         }
@@ -80,13 +82,25 @@ impl Preallocation {
 
         // Preallocate in required mode. `preallocate` returns false if the file system doesn't
         // support it.
-        let is_unsupported = is_required && !system::preallocate(file, used, step_bytes)?;
+        let is_unsupported = is_required && !system::preallocate(file, offset, step_bytes)?;
         if is_unsupported {
             return Ok(false);
         }
 
-        self.end = used.saturating_add(step_bytes);
+        self.end = offset.saturating_add(step_bytes);
         Ok(is_required)
+    }
+
+    /// Checks that the space is free like [`Self::ensure`], but never preallocates it.
+    pub(in crate::audit) fn check_free(
+        &mut self,
+        file: &File,
+        offset: u64,
+        write_bytes: u64,
+        neighbor: Option<&Path>,
+    ) -> io::Result<()> {
+        self.ensure(file, offset, write_bytes, Mode::BestEffort, neighbor)
+            .map(drop)
     }
 }
 
@@ -113,8 +127,11 @@ mod tests {
         let allocated_bytes = || file.metadata().expect("metadata").blocks() * 512;
         assert!(allocated_bytes() >= PREALLOCATION_STEP_BYTES);
         assert_eq!(file.metadata().expect("metadata").len(), 0);
-        file.write_all(b"record\n").expect("written");
-        file.set_len(7).expect("cut");
+
+        // Truncating the file to its current length releases the preallocated space.
+        let record = b"record\n";
+        file.write_all(record).expect("written");
+        file.set_len(record.len() as u64).expect("cut");
         assert!(file.metadata().expect("metadata").blocks() * 512 < PREALLOCATION_STEP_BYTES);
     }
 
@@ -123,7 +140,8 @@ mod tests {
         let neighbor = tempfile::tempdir().expect("a directory");
         let database = neighbor.path().join(DATABASE_DIR);
         std::fs::create_dir(&database).expect("created");
-        // A sparse file that is larger than any disk.
+        // Changes need free space for a second copy of the database. A sparse file uses no space,
+        // but makes the database appear larger than any disk.
         let huge = File::create(database.join("huge")).expect("created");
         huge.set_len(1 << 43).expect("sparse");
 
@@ -142,7 +160,7 @@ mod tests {
     fn the_next_write_counts_against_the_free_space() {
         let file = tempfile::tempfile().expect("a file");
         let mut preallocation = Preallocation::default();
-        let mut ensure = |next| preallocation.ensure(&file, 0, next, Mode::BestEffort, None);
+        let mut ensure = |bytes| preallocation.ensure(&file, 0, bytes, Mode::BestEffort, None);
         ensure(0).expect("room");
         // Larger than any disk.
         let error = ensure(1 << 43).expect_err("no room");

@@ -26,7 +26,7 @@ pub(in crate::audit) struct ExistingLog {
     pub(in crate::audit) file: Option<ExistingFile>,
     /// Inclusive range of sequence numbers that are missing from the audit log, according to the
     /// head file.
-    pub(in crate::audit) missing: Option<(u64, u64)>,
+    pub(in crate::audit) missing_lines: Option<(u64, u64)>,
     /// Result of comparing the head file with the audit log.
     pub(in crate::audit) head: HeadFileState,
 }
@@ -95,7 +95,7 @@ pub(in crate::audit) fn inspect_log(
         chain: None,
         position: ChainPosition::START,
         file: None,
-        missing: None,
+        missing_lines: None,
         head: head_state,
     };
     if let Some(scan) = scan {
@@ -131,7 +131,7 @@ impl ExistingLog {
         if self.file.is_some() {
             // The file has lost its last lines. `position.last` stays the hash of the last line
             // that it still has, so that the next line links to that one.
-            self.missing = Some((self.position.next, head.seq));
+            self.missing_lines = Some((self.position.next, head.seq));
         } else {
             // There is no current file, so the chain continues after a rotated one.
             self.position.last = head.hash;

@@ -49,12 +49,13 @@ pub(super) struct Continuity {
     pub(super) covered: RecordPeriod,
     /// Sequence number that the next line should have.
     next_seq: u64,
-    /// Time of the latest line, at which a gap would begin. `None` before the first line.
+    /// Whether any line has been processed.
+    has_lines: bool,
+    /// Time at which a gap would begin if one were found now, or `None` if that time is unknown.
     ///
-    /// A header doesn't update this time, unless it is the very first line. After a crash, the
-    /// server may write a header and then a `recovered` line. The gap that this line reports began
-    /// with the last line before the header.
-    previous_time: Option<String>,
+    /// This is the time of the latest line, not counting the headers of later files. After a crash,
+    /// the server may write a header before its `recovered` line, but the gap began at the crash.
+    gap_start: Option<String>,
     /// Detects that the server's clock was set back.
     clock: ClockSteps,
     /// Whether the latest line is a `close` line, which ends a file.
@@ -125,13 +126,15 @@ impl Continuity {
         self.next_seq = seq.saturating_add(1);
         self.is_closed = kind == b"close";
         // Times have whole seconds, so most lines have the time of the previous one.
-        if self.previous_time.as_deref() != Some(time) {
+        if self.gap_start.as_deref() != Some(time) {
             self.covered.include(time);
             self.check_clock(time);
-            if kind != b"header" || self.previous_time.is_none() {
-                time.clone_into(self.previous_time.get_or_insert_default());
+            let is_header_of_later_file = kind == b"header" && self.has_lines;
+            if !is_header_of_later_file {
+                time.clone_into(self.gap_start.get_or_insert_default());
             }
         }
+        self.has_lines = true;
     }
 
     /// Processes the first line of a file, and adds a note if the server was down for long.
@@ -140,7 +143,7 @@ impl Continuity {
         chain.clone_into(&mut self.chain);
 
         if self.is_closed
-            && let Some(stopped_at) = &self.previous_time
+            && let Some(stopped_at) = &self.gap_start
             && seconds(time) - seconds(stopped_at) > LONG_STOP_SECONDS
             && self.overlaps(stopped_at, time)
         {
@@ -171,7 +174,7 @@ impl Continuity {
             // Line 1 directly follows the first header of a new log. No earlier line of that log
             // shows when the unrecorded run began, so the gap has no start time.
             if seq == 1 {
-                self.previous_time = None;
+                self.gap_start = None;
             }
             self.report_gap_until(time, "the server ran without writing this log");
         } else {
@@ -209,7 +212,7 @@ impl Continuity {
                 time,
                 "a new log was begun, and the end of the former one may be missing",
             );
-        } else if self.previous_time.is_none() {
+        } else if !self.has_lines {
             // The oldest file doesn't begin the chain, so older files were deleted.
             let is_reported = self.report_gap_until(time, DELETED_FILES);
             self.first_gap_is_retention = is_reported && self.gaps.len() == 1;
@@ -234,9 +237,10 @@ impl Continuity {
         if self.overlaps(&from, time) {
             self.rate_limited = self.rate_limited.saturating_add(denied);
 
-            // Requests over the rate limit for unknown clients get a note, and are no gap.
-            let is_only_rate_limit = denied > 0 && lost == 0 && refused == 0;
-            if !is_only_rate_limit {
+            // Rate-limited requests only get a note. Any other `lost` line is a gap, even one whose
+            // counts can't be read.
+            let is_gap = lost > 0 || refused > 0 || denied == 0;
+            if is_gap {
                 let text = format!(
                     "{from}Z to {time}Z: the records of {lost} requests were lost, and {refused} \
                      were rejected without a record"
@@ -246,10 +250,10 @@ impl Continuity {
         }
     }
 
-    /// Reports a gap from `previous_time` to `time`, if it overlaps the period of the search.
+    /// Reports a gap from `gap_start` to `time`, if it overlaps the period of the search.
     /// Returns whether it does.
     fn report_gap_until(&mut self, time: &str, problem: &str) -> bool {
-        let gap = match &self.previous_time {
+        let gap = match &self.gap_start {
             Some(from) if self.overlaps(from, time) => format!("{from}Z to {time}Z: {problem}"),
             None if !self.is_before_period(time) => format!("before {time}Z: {problem}"),
             _ => return false,
@@ -266,11 +270,11 @@ impl Continuity {
             None => self.notes.extend(self.note_on_end(head).map(str::to_owned)),
         }
 
-        // If the clock was set back and has not reached the searched period yet, the records of
-        // that period may have earlier times.
-        let is_now_before_period = self.is_before_period(&time_text(Timestamp::now().seconds));
+        // A clock that is still behind can hide records. If it is one day behind, for example, a
+        // search for today finds nothing, because today's records have yesterday's date.
+        let is_period_ahead_of_clock = self.is_before_period(&time_text(Timestamp::now().seconds));
         if let Some(since) = self.clock.behind_since()
-            && is_now_before_period
+            && is_period_ahead_of_clock
         {
             let gap = format!("after {}Z: {WRONG_CLOCK}", time_text(since));
             self.gaps.push(gap);
@@ -305,7 +309,7 @@ impl Continuity {
             None => return None,
         };
 
-        match self.previous_time.as_deref() {
+        match self.gap_start.as_deref() {
             None => Some(problem.to_owned()),
             Some(last) if *last <= *self.until => Some(format!("after {last}Z: {problem}")),
             // The missing end comes after the searched period.

@@ -229,14 +229,14 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
             Vec::new()
         });
 
-        let skipped = self.count_files_before_period(&rotated);
+        let first_to_read = self.first_file_to_read(&rotated);
 
         // The result says how far back the log reaches, even if the oldest files are skipped.
         if let Some(time) = rotated.first().and_then(|file| first_time(file)) {
             self.continuity.covered.include(&time);
         }
 
-        for file in &rotated[skipped..] {
+        for file in &rotated[first_to_read..] {
             self.read_file(file, open(file))?;
         }
 
@@ -256,44 +256,51 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
         ControlFlow::Continue(())
     }
 
-    /// Returns how many of the first `rotated` files can't have records of the period.
+    /// Returns the index in `rotated` at which the search must start. The files before it can't
+    /// have records of the period.
     ///
     /// A file normally ends at the time at which the next file begins, so reading the headers is
     /// enough.
-    fn count_files_before_period(&self, rotated: &[PathBuf]) -> usize {
+    fn first_file_to_read(&self, rotated: &[PathBuf]) -> usize {
         let is_before_period = |time: &str| self.continuity.is_before_period(time);
         // `latest_seen` is the latest time that is known to occur in the files examined so far.
         let Some(mut latest_seen) = rotated.first().and_then(|file| first_time(file)) else {
             return 0;
         };
 
-        let mut count = 0;
+        let mut first_to_read = 0;
         for (index, file) in rotated.iter().enumerate().skip(1) {
-            let header = match header_of(file) {
-                Some(header) if is_before_period(&header.time) => header,
-                _ => break,
-            };
+            let Some(header) = header_of(file) else { break };
+            if !is_before_period(&header.time) {
+                break;
+            }
+
+            // After a normal rotation, all earlier files end before this header, so skip them.
+            if header.is_rotation && header.time >= latest_seen {
+                latest_seen = header.time;
+                first_to_read = index;
+                continue;
+            }
 
             // After a restart, or if the clock was set back, the previous file may end later than
             // this header. Read that file to find out.
-            let is_normal_rotation = header.is_rotation && header.time >= latest_seen;
-            if !is_normal_rotation {
-                let previous_file_end = match latest_time(&rotated[index - 1]) {
-                    Some(end) if is_before_period(&end) => end,
-                    _ => break,
-                };
-                latest_seen = latest_seen.max(previous_file_end);
+            let Some(previous_file_end) = latest_time(&rotated[index - 1]) else {
+                break;
+            };
+            if !is_before_period(&previous_file_end) {
+                break;
             }
+            latest_seen = latest_seen.max(previous_file_end);
 
             // Don't start the search at a file where the clock was set back. The search must read
             // the records before that file too, to notice and report the wrong clock.
-            let follows_all_earlier_records = header.time >= latest_seen;
-            if follows_all_earlier_records {
+            let was_clock_set_back = header.time < latest_seen;
+            if !was_clock_set_back {
                 latest_seen = header.time;
-                count = index;
+                first_to_read = index;
             }
         }
-        count
+        first_to_read
     }
 
     /// Processes the lines of `file`. A read error becomes a gap, and the search continues.
@@ -310,22 +317,24 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
     fn read_lines(&mut self, file: &Path, mut source: Source) -> io::Result<ControlFlow<()>> {
         while let Some(line) = source.next()? {
             let number = line.at.line;
-            let is_readable = match LineStart::parse(line.text) {
-                Some(start) => {
-                    // At its first line, remember the file, so that it is read only once.
-                    let is_duplicate_file = number == 1 && !self.mark_file_as_read(&start);
-                    if is_duplicate_file {
-                        break;
-                    }
-                    self.add_line(&start, line.text)
-                }
-                // A line without a newline is probably still being written. If it is damaged
-                // instead, the sequence number in the next file or in the head file shows that it
-                // is missing.
-                None if !line.is_ended => break,
-                None => false,
-            };
-            if !is_readable {
+            let start = LineStart::parse(line.text);
+
+            // A line without a newline is probably still being written. If it is damaged instead,
+            // the sequence number in the next file or in the head file shows that it is missing.
+            if start.is_none() && !line.is_ended {
+                break;
+            }
+
+            // Skip a file that has been read before under another name.
+            if number == 1
+                && let Some(first_line) = &start
+                && !self.mark_file_as_read(first_line)
+            {
+                break;
+            }
+
+            let was_added = start.is_some_and(|start| self.add_line(&start, line.text));
+            if !was_added {
                 self.continuity
                     .unreadable(format!("line {number} of {} is damaged", file.display()));
             }

@@ -6,6 +6,9 @@
 //! | `OLDEST`  | 0 to 2  | decrypts with `k`; names no policy, as an old release  |
 //! | `MIDDLE`  | 3 to 5  | policy `app` rewraps with `k2`, and the second key `k` |
 //! | `CURRENT` | 6 to 8  | the admin writes a policy                              |
+//!
+//! The head file `a.head` has the number of the last record, so that a lost end is noticed. A *gap*
+//! is a time for which records may be missing. A search reports the gaps in its period.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -133,32 +136,39 @@ fn each_filter_selects_its_records() {
 
 #[test]
 fn a_gap_is_reported_only_for_its_period() {
-    let (early, late) = (json!({"until": 3600}), json!({"since": 7 * 3600}));
+    let until_hour_1 = json!({"until": 3600});
+    let since_hour_7 = json!({"since": 7 * 3600});
 
     // Each case has a file, its new content or `None` to delete it, a part of the expected gap, and
     // a query whose period is outside of that gap.
     for (name, content, expected, unaffected) in [
-        (OLDEST, None, "older files", &late),
-        (MIDDLE, None, "records are missing", &late),
-        (CURRENT, None, "end of the log", &early),
+        // The gap is before hour 3.
+        (OLDEST, None, "older files", &since_hour_7),
+        // The gap is from hour 2 to 6.
+        (MIDDLE, None, "records are missing", &since_hour_7),
+        // The gap is after hour 5, in this case and the next.
+        (CURRENT, None, "end of the log", &until_hour_1),
         (
             CURRENT,
             Some(line(6, "header", "")),
             "end of the log",
-            &early,
+            &until_hour_1,
         ),
-        (MIDDLE, Some("text\n".to_owned()), "damaged", &early),
+        // The gap is from hour 2 to 6.
+        (MIDDLE, Some("text\n".to_owned()), "damaged", &until_hour_1),
+        // A `recovered` line reports a crash. The gap is from hour 2 to 4.
         (
             MIDDLE,
             Some(file(3, "recovered", "")),
             "without a shutdown",
-            &late,
+            &since_hour_7,
         ),
+        // A `lost` line reports dropped records. The gap is just before hour 4.
         (
             MIDDLE,
             Some(file(3, "lost", r#","lost":2"#)),
             "2 requests",
-            &early,
+            &until_hour_1,
         ),
     ] {
         let log = Log::new();
@@ -204,6 +214,8 @@ fn each_item_of_a_batch_counts_with_its_own_outcome() {
     }
 }
 
+/// The identity is `login:MOUNT:ROLE:SUBJECT`, here with the subject `ns:web2`. A prefix matches if
+/// it ends with a whole mount or role, or with a colon.
 #[test]
 fn a_login_does_not_match_a_longer_one() {
     let activity = activity_of(&json!({"identity": "login:jwt:rgw:ns:web2"}));

@@ -97,6 +97,9 @@ struct Opener {
 
 impl Opener {
     /// Opens and writes the audit log. `reply` gets an error if the start of the server must fail.
+    ///
+    /// `exit_guard` reports an unexpected end of the thread, so it is disarmed on each orderly
+    /// exit.
     fn run(
         mut self,
         reply: &SyncSender<Result<(), AuditLogError>>,
@@ -105,22 +108,26 @@ impl Opener {
         self.shared.intake.register_writer();
         let began = Instant::now();
 
-        // Ignore the errors of `reply`: the server has started without waiting any longer.
+        // `reply.send` fails if the server has started without waiting any longer.
         let opened = match self.try_open() {
             Ok(writer) => {
                 self.shared.set_writable(writer.failure.is_none());
                 let _ = reply.send(Ok(()));
                 Ok(writer)
             }
-            Err(error) => {
-                let is_fatal = !self.is_outage(&error);
-                let result = if is_fatal { Err(error) } else { Ok(()) };
-                let is_start_waiting = reply.send(result).is_ok();
-                if is_fatal && is_start_waiting {
-                    return exit_guard.disarm();
+            // Let the server start despite an outage.
+            Err(error) if self.is_outage(&error) => {
+                let _ = reply.send(Ok(()));
+                self.retry()
+            }
+            Err(fatal_error) => {
+                let has_aborted_start = reply.send(Err(fatal_error)).is_ok();
+                if has_aborted_start {
+                    exit_guard.disarm();
+                    return;
                 }
 
-                // The server runs, so keep trying even after an error that would have stopped it.
+                // The server already runs, so keep trying.
                 self.retry()
             }
         };
@@ -132,9 +139,9 @@ impl Opener {
                 writer.lost_since = began;
                 writer.run(exit_guard);
             }
-            Err(request) => {
+            Err(stop_request) => {
                 exit_guard.disarm();
-                if let StopRequest::Close(closed) = request {
+                if let StopRequest::Close(closed) = stop_request {
                     tracing::error!(
                         "the audit log was never opened, so its buffered records are lost"
                     );
@@ -192,8 +199,8 @@ impl Opener {
         loop {
             // Requests that wait for their records wake this thread. Let them fail at once.
             self.shared.intake.fail_waiters();
-            if let Some(request) = self.shared.take_stop_request() {
-                return Err(request);
+            if let Some(stop_request) = self.shared.take_stop_request() {
+                return Err(stop_request);
             }
 
             let began = Instant::now();

@@ -14,13 +14,12 @@ use crate::authz::policy::Policy;
 use crate::authz::policy_set::{Origin, PolicyDefinition};
 use crate::authz::replicated::Assignment;
 
+/// Returns a configuration with the admin `root`, and the policy `ops` for `identity`.
 fn configured(identity: &str) -> PolicySet {
-    let policy = (
-        "ops".to_owned(),
-        vec!["/v1/metrics".to_owned()],
-        Vec::new(),
-        vec![Identity::from(identity)],
-    );
+    let allow = vec!["/v1/metrics".to_owned()];
+    let deny = Vec::new();
+    let identities = vec![Identity::from(identity)];
+    let policy = ("ops".to_owned(), allow, deny, identities);
     PolicySet::new("root".into(), Timestamp::ZERO, std::iter::once(policy)).expect("policies")
 }
 
@@ -157,12 +156,15 @@ fn a_change_does_not_rebuild_all_policies() {
     );
 }
 
+/// *Shadowed* entries are the cluster's policies and assignments that the configuration overrides.
+/// The actor updates them incrementally, which must give the same result as computing them again.
 #[test]
 fn shadowed_entries_are_updated_after_each_change() {
     for seed in 0..100 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut actor = unstarted_actor(configured("bob"));
         for _ in 0..50 {
+            // `ops`, `bob` and `root` are also in the configuration.
             let policy = ["app", "ops"][random.usize(..2)];
             let identity = ["amy", "bob", "root"][random.usize(..3)];
             actor.change(vec![match random.usize(..5) {

@@ -1,5 +1,5 @@
 //! Opens the audit log at the start of a server, and continues after its last valid line. Notes
-//! any damage or gap, which the first batch then reports.
+//! any damage or gap, which the first write then reports.
 //!
 //! The lines of a log form a hash chain with a random ID, which continues across files and
 //! restarts. The head file identifies the last line, so it shows whether the end of the log was
@@ -82,20 +82,25 @@ impl LogFile {
         )
     }
 
-    /// Reports a gap in the next batch if this log lacks lines of the server's previous run. If
-    /// damage was already found, only the damage is reported.
+    /// Stores a finding if this log lacks lines of the server's previous run. The next write
+    /// reports it.
     ///
-    /// `previous_end` is the [`Self::chain_end`] of that run, or empty if the run left no complete
+    /// `previous_end` is the [`Self::chain_end`] of that run, or `None` if the run left no complete
     /// log.
-    pub(in crate::audit) fn check_previous_run(&mut self, previous_end: &str) {
-        if previous_end.is_empty() || !self.reaches(previous_end) {
-            self.finding.get_or_insert(RecoveryFinding {
-                lacks_run: true,
-                cut_bytes: 0,
-                missing: None,
-                head: HeadFileState::Agrees,
-            });
+    pub(in crate::audit) fn check_previous_run(&mut self, previous_end: Option<&str>) {
+        let has_all_lines = previous_end.is_some_and(|end| self.reaches(end));
+        // A log has at most one finding, and damage takes precedence.
+        let is_damaged = self.finding.is_some();
+        if has_all_lines || is_damaged {
+            return;
         }
+
+        self.finding = Some(RecoveryFinding {
+            lacks_previous_run: true,
+            cut_bytes: 0,
+            missing_lines: None,
+            head: HeadFileState::Agrees,
+        });
     }
 
     /// Returns whether this log has all lines up to `chain_end`, a result of [`Self::chain_end`].
@@ -111,8 +116,8 @@ impl LogFile {
         id == hex::encode(self.chain_id) && lines <= self.chain.position.next
     }
 
-    /// Returns whether a gap that was found at the start is not in the file yet.
-    pub(in crate::audit) fn has_unwritten_finding(&self) -> bool {
+    /// Returns whether the `recovered` line about a finding has yet to be written.
+    pub(in crate::audit) fn is_recovered_line_pending(&self) -> bool {
         self.finding.is_some()
     }
 
@@ -126,9 +131,9 @@ impl LogFile {
                 HeadFileState::Invalid | HeadFileState::Contradicts
             ) {
                 self.finding = Some(RecoveryFinding {
-                    lacks_run: false,
+                    lacks_previous_run: false,
                     cut_bytes: 0,
-                    missing: existing.missing,
+                    missing_lines: existing.missing_lines,
                     head: existing.head,
                 });
             }
@@ -148,7 +153,7 @@ impl LogFile {
 
         // A file that was closed cleanly needs no `recovered` line. Nothing may follow its `close`
         // line, so the first write rotates it.
-        let is_intact = existing.missing.is_none() && head == HeadFileState::Agrees;
+        let is_intact = existing.missing_lines.is_none() && head == HeadFileState::Agrees;
         let was_closed_cleanly = file.end == FileEnding::Closed && is_intact;
         if was_closed_cleanly {
             self.pending_rotation = Some(file.header_seq);
@@ -160,9 +165,9 @@ impl LogFile {
             _ => 0,
         };
         self.finding = Some(RecoveryFinding {
-            lacks_run: false,
+            lacks_previous_run: false,
             cut_bytes,
-            missing: existing.missing,
+            missing_lines: existing.missing_lines,
             head,
         });
 

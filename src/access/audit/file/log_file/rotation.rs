@@ -41,8 +41,9 @@ impl LogFile {
             return false;
         };
 
-        // The file that this process wrote before a mount hid it is not another log. `prepare`
-        // rotates that file.
+        // A mount can hide the file that this process was writing, which then counts as moved.
+        // After the unmount, that file is back at the path. It is not another log, and only needs a
+        // rotation.
         let has_reappeared = self
             .moved
             .is_some_and(|moved| moved.inode == inode(&metadata));
@@ -52,7 +53,7 @@ impl LogFile {
 
     /// Ensures that a usable log file is open. Starts a new file if the current one is too large or
     /// too old, or if another process has moved, deleted or modified it.
-    pub(super) fn prepare(&mut self) -> io::Result<()> {
+    pub(super) fn ensure_open_file(&mut self) -> io::Result<()> {
         self.retire_file_if_needed()?;
 
         // Rotate a file that was moved away and has reappeared.
@@ -297,13 +298,16 @@ mod tests {
     use crate::audit::tests::{TestLog, write};
     use crate::audit::verify::Problem;
 
-    /// Simulates two crashes during rotation. The first occurs between the `close` line and the
-    /// head file update, the second before the new file's header is written.
+    /// Simulates crashes at two steps of a rotation: after the `close` line, and before the header
+    /// of the new file.
     #[test]
     fn the_chain_continues_after_a_kill_at_any_step_of_a_rotation() {
         let log = TestLog::new();
         let mut file = log.open();
         write(&mut file, 0..2);
+
+        // Crash between the `close` line and the update of the head file. To simulate this, put the
+        // old head file back.
         let head = log.head();
         file.close().expect("ended");
         log.put_head(&head);
@@ -312,7 +316,7 @@ mod tests {
         // Crash twice before the header, so that one start finds the empty file of the other.
         for number in 1..3 {
             let mut file = log.open();
-            file.prepare().expect("a new file");
+            file.ensure_open_file().expect("a new file");
             drop(file);
             assert_eq!(log.text(), b"", "no header yet");
             assert_eq!(log.verify().finding, None, "kill {number}");
