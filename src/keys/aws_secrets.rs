@@ -6,8 +6,9 @@
 //!
 //! Each change stores the salts in a new, numbered [record](keswick_crypto::aws_secret_record) in
 //! the keystore, and the record with the highest number is in effect. Keystores can't notify a
-//! server of a new record, so the server *searches* for one: it reads the records in order until a
-//! number is unused. Requests share the result of a search for up to [`KNOWLEDGE_AGE_MAX`].
+//! server of a new record, so the server *searches* for one: it reads the records in order, past
+//! any gaps that lost records have left, until a number after the last record is unused. Requests
+//! share the result of a search for up to [`KNOWLEDGE_AGE_MAX`].
 //!
 //! An *edge server* is a server whose keystore is another KES server, the *central server*. An edge
 //! server reads no records. It requests each HMAC from the central server, which applies the salt.
@@ -128,6 +129,26 @@ impl KnownAwsSecrets {
         search
     }
 
+    /// Stores that a search has timed out, so that later requests use the record of `last_search`
+    /// without waiting. Returns the stored search.
+    ///
+    /// `started_at` must precede the start of the background search. [`Self::set`] then prefers the
+    /// result of that search, if it has already succeeded.
+    fn set_timed_out(
+        &self,
+        clients_key: KeyName<'_>,
+        last_search: &Search,
+        started_at: Instant,
+    ) -> Search {
+        let search = Search {
+            started_at,
+            record: last_search.record,
+            has_completed: last_search.has_completed,
+            error: Some(KeyError::Overloaded),
+        };
+        self.set(clients_key, search)
+    }
+
     /// Returns the number of the last known record, or `None` if no search has been completed.
     fn last_record_number(&self, clients_key: KeyName<'_>) -> Option<u32> {
         let search = self.get(clients_key)?;
@@ -161,7 +182,7 @@ impl AwsSecrets {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if the keystore has not responded to the last search for them.
+    /// [`KeyError`] if the keystore has not responded to the last search for records.
     pub fn check_confirmed(&self) -> Result<(), KeyError> {
         match &self.error {
             Some(error) => Err(error.clone()),
@@ -206,9 +227,9 @@ impl Keys {
         };
 
         let age = last_search.started_at.elapsed();
-        // Take this time before the background search starts. That search then counts as the later
-        // one, so a timeout below can't replace its result.
-        let started_at = Instant::now();
+        let now = Instant::now();
+
+        // Refresh the result before it expires, so that requests rarely have to wait.
         if age >= REFRESH_AGE {
             self.refresh_in_background(clients_key);
         }
@@ -224,16 +245,9 @@ impl Keys {
         let refresh = self.refresh_aws_secrets(clients_key);
         match tokio::time::timeout(REFRESH_WAIT_MAX, refresh).await {
             Ok(result) => result,
-            Err(_elapsed) => {
-                // Keep the known record, but store the search as failed, so that later requests
-                // don't wait too. The search in the background will replace this result.
-                let search = Search {
-                    started_at,
-                    error: Some(KeyError::Overloaded),
-                    ..last_search
-                };
-                Ok(self.aws_secrets.set(clients_key, search))
-            }
+            Err(_elapsed) => Ok(self
+                .aws_secrets
+                .set_timed_out(clients_key, &last_search, now)),
         }
     }
 
@@ -329,7 +343,7 @@ impl Keys {
             None => return Err(lost_record_error(clients_key, last)),
         };
 
-        // The search ends at the first unused number after the last record, if there is one.
+        // `entries` normally ends with the first unused number after the last record.
         let has_unused_number = entries.last() == Some(&RecordEntry::Absent);
 
         // Write the new record at that number. Also write it into each gap that a lost record has
@@ -341,6 +355,8 @@ impl Keys {
             }
         }
 
+        // The search has reached `RECORDS_MAX`, so the loop above could only fill gaps, and could
+        // not append the new record.
         if !has_unused_number {
             let name = name_of(clients_key.as_str(), RECORDS_MAX + 1);
             return Err(unusable_name_error(&name));

@@ -47,24 +47,17 @@ impl Keys {
             |cached: &CachedKey| describe_first_version(name, cached.key().first());
 
         // A cluster node that has lost its quorum may describe its own copy of the key. That copy
-        // may be outdated, so every failure becomes a retryable error. Other nodes get `None`.
-        if let Some(stored) = self.key_without_quorum(permission.request, Operation::Describe, name)
-        {
-            let result = stored.and_then(|stored| {
-                let description = if with_versions {
-                    describe_all_versions(name, &stored).map_err(corrupt_key_error)?
-                } else {
-                    describe_cached(&*CachedKey::uncached(&stored)?)
-                };
-                self.check_creator(&description.created_by, permission.identity())?;
-                Ok(description)
-            });
-            return result.map_err(to_retryable_error);
+        // may be outdated, so every failure becomes a retryable error.
+        if let Some(copy) = self.key_without_quorum(permission.request, Operation::Describe, name) {
+            return copy
+                .and_then(|copy| self.describe_own_copy(&permission, &copy, with_versions))
+                .map_err(to_retryable_error);
         }
 
         // The cache holds no attributes or schedules, so a full description must come from the
         // keystore.
-        let description = if with_versions && gateway.has_versions() {
+        let description = if with_versions && self.keys_are_in_cluster() {
+            // `get_from` returns all versions. `FIRST_VERSION` is only the one that it must have.
             let stored = gateway
                 .get_from(gateway.current(), name, FIRST_VERSION)
                 .await
@@ -88,6 +81,25 @@ impl Keys {
         Ok(description)
     }
 
+    /// Describes `copy`, which is the key as a cluster node without a quorum has it.
+    fn describe_own_copy(
+        &self,
+        permission: &Permission<'_, Describe>,
+        copy: &StoredKey,
+        with_versions: bool,
+    ) -> Result<KeyDescription, KeyError> {
+        let name = permission.target;
+        let description = if with_versions {
+            describe_all_versions(name, copy).map_err(corrupt_key_error)?
+        } else {
+            let decoded = CachedKey::uncached(copy)?;
+            describe_first_version(name, decoded.key().first())
+        };
+
+        self.check_creator(&description.created_by, permission.identity())?;
+        Ok(description)
+    }
+
     /// Describes a key like [`Self::describe`]. If no current key has the name, describes the key
     /// that was removed last, and also returns the hours until it is purged.
     ///
@@ -99,14 +111,14 @@ impl Keys {
         permission: Permission<'_, Describe>,
     ) -> Result<(KeyDescription, Option<u64>), KeyError> {
         let name = permission.target;
-        let not_found = match self.describe(permission, true).await {
-            // Only a keystore with versions, which is a cluster, is searched for removed keys.
-            Err(error) if error.is_not_found() && self.gateway().has_versions() => error,
+        let not_found = match self.describe(permission, /* with_versions */ true).await {
+            // Only a cluster is searched for removed keys.
+            Err(error) if error.is_not_found() && self.keys_are_in_cluster() => error,
             result => return Ok((result?, None)),
         };
 
-        let removed =
-            last_removed(self.first_removed_keys(name.as_str()).await?, name).ok_or(not_found)?;
+        let removed_keys = self.first_page_of_removed_keys(name.as_str()).await?;
+        let removed = last_removed(removed_keys, name).ok_or(not_found)?;
         // The summary of a removed key has no algorithm for an encryption key, so it stays empty.
         let key = KeyDescription {
             name: removed.name,
@@ -178,9 +190,9 @@ impl Keys {
         read: impl Fn(KeyDescription) -> Result<T, KeyError>,
     ) -> Result<T, KeyError> {
         let name = permission.target;
-        match read(self.describe(permission, true).await?) {
-            // A keystore with versions is a cluster, in which this node may lag behind.
-            Err(error) if self.gateway().has_versions() => {
+        match read(self.describe(permission, /* with_versions */ true).await?) {
+            // In a cluster, this node may lag behind.
+            Err(error) if self.keys_are_in_cluster() => {
                 let latest = self.describe_latest(name).await?.ok_or(error)?;
                 // After a takeover by a second site, even the latest state may lack changes. The
                 // rejection then becomes a retryable error.
@@ -199,8 +211,8 @@ impl Keys {
     /// [`KeyError`] if the keystore fails.
     pub async fn is_signing_key(&self, name: KeyName<'_>) -> Result<Option<bool>, KeyError> {
         match self.describe_latest(name).await {
-            Err(error) if error.is_not_found() && self.gateway().has_versions() => {
-                let removed_keys = self.first_removed_keys(name.as_str()).await?;
+            Err(error) if error.is_not_found() && self.keys_are_in_cluster() => {
+                let removed_keys = self.first_page_of_removed_keys(name.as_str()).await?;
                 Ok(last_removed(removed_keys, name).map(|key| key.signing_type.is_some()))
             }
             Err(error) if error.is_not_found() => Ok(None),
@@ -213,7 +225,10 @@ impl Keys {
     async fn describe_latest(&self, name: KeyName<'_>) -> Result<Option<KeyDescription>, KeyError> {
         let gateway = self.gateway();
         if let Some(central) = gateway.central() {
-            return match self.describe_on_central(central, name, true).await {
+            return match self
+                .describe_on_central(central, name, /* with_versions */ true)
+                .await
+            {
                 Err(error) if error.is_denied_by_keystore() => Ok(None),
                 key => key.map(Some),
             };
@@ -278,20 +293,21 @@ fn describe_all_versions(
     name: KeyName<'_>,
     stored: &StoredKey,
 ) -> Result<KeyDescription, DecodeError> {
-    let first = AnyVersion::decode(stored.value.expose())?;
+    let first_version = AnyVersion::decode(stored.value.expose())?;
 
-    // `stored` keeps its first version in separate fields. Give it the form of the later versions,
-    // so that all versions can be handled alike.
+    // `stored` has separate fields for its first version: `value`, the state in `first`, and the
+    // last use in `first_use`. Give that version the form of the later ones, so that all can be
+    // handled alike.
     let stored_first = StoredVersion {
         number: FIRST_VERSION,
         value: Some(stored.value.clone()),
         state: stored.first,
-        created_at: first.summary().created_at,
+        created_at: first_version.summary().created_at,
         last_use: stored.first_use,
     };
     let versions = std::iter::once(&stored_first).chain(&stored.later);
 
-    let (vault_format, public_keys) = match &first {
+    let (vault_format, public_keys) = match &first_version {
         AnyVersion::Encryption(first) => (first.key.vault_format(), Vec::new()),
         AnyVersion::Signing(_) => (None, public_keys(versions.clone())?),
     };
@@ -332,7 +348,10 @@ fn describe_all_versions(
             last_version: format.last_version,
         }),
         versions,
-        ..with_attributes(describe_first_version(name, first.summary()), attributes)
+        ..with_attributes(
+            describe_first_version(name, first_version.summary()),
+            attributes,
+        )
     })
 }
 

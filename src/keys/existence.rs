@@ -50,7 +50,7 @@ impl Keys {
     ///
     /// [`KeyError`] if the keystore fails.
     pub async fn has_removed(&self, name: KeyName<'_>) -> Result<bool, KeyError> {
-        let removed = self.first_removed_keys(name.as_str()).await?;
+        let removed = self.first_page_of_removed_keys(name.as_str()).await?;
         Ok(removed.iter().any(|key| key.name == name.as_str()))
     }
 
@@ -69,7 +69,7 @@ impl Keys {
             return Ok(true);
         }
 
-        match self.first_removed_keys(prefix).await {
+        match self.first_page_of_removed_keys(prefix).await {
             // A sidecar forwards requests to a cluster with its client's identity. If that client
             // lacks the right to list removed keys, treat that as if there were none.
             Err(error) if error.is_forwarded_denial() => Ok(false),
@@ -80,7 +80,7 @@ impl Keys {
     /// Returns the first page of the removed keys whose names start with `prefix`. The name
     /// `prefix` itself sorts first, so the page has all removed keys with exactly that name. It is
     /// empty if the keystore doesn't keep removed keys.
-    pub(crate) async fn first_removed_keys(
+    pub(crate) async fn first_page_of_removed_keys(
         &self,
         prefix: &str,
     ) -> Result<Vec<RemovedKeySummary>, KeyError> {

@@ -11,9 +11,7 @@
 //! * An edge server has no keys, and forwards the request to its central server.
 //! * A cluster node without a quorum may use its own copy (see [`crate::without_quorum`]).
 //!
-//! An *edge server* is a server whose keystore is another KES server, the *central server*. A
-//! keystore that *has versions* is a cluster, in which other nodes can change a key while this node
-//! has it cached.
+//! An *edge server* is a server whose keystore is another KES server, the *central server*.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,9 +37,9 @@ use crate::operation::{Generate, KeyRequest, Operation};
 use crate::permission::Permission;
 use crate::without_quorum::to_retryable_error;
 
-/// A version number that no key has. Requesting it bypasses the cache, and makes a cluster node
-/// catch up with the leader before it reads the key. A keystore without versions ignores the
-/// number, so its cached key is returned.
+/// A version number that no key has. A cluster node that lacks a requested version catches up with
+/// the leader and reads the key again, so requesting this one yields the latest state. Other
+/// keystores have no versions, and ignore the number.
 pub(crate) const NO_VERSION: u32 = u32::MAX;
 
 /// Operations that count as using a key. Each operation's index is its bit position in the key's
@@ -77,9 +75,9 @@ pub trait UseRequest: Send + Sync + 'static {
         FIRST_VERSION
     }
 
-    /// Returns the version whose last use is recorded if the request lets `key` choose one, as an
-    /// HMAC request of the transit API may. Returns `None` for all other requests.
-    fn version_chosen_by(&self, _key: &VersionedKey) -> Option<u32> {
+    /// Returns the default version of `key` that this request uses because it names no version.
+    /// Only an HMAC request of the transit API does that. All other requests return `None`.
+    fn default_version(&self, _key: &VersionedKey) -> Option<u32> {
         None
     }
 
@@ -117,7 +115,7 @@ struct KeyUse<'a> {
 impl KeyUse<'_> {
     /// Returns the version of `key` whose last use `request` updates.
     fn used_version(self, request: &impl UseRequest, key: &VersionedKey) -> u32 {
-        let version = request.version_chosen_by(key).unwrap_or(self.version);
+        let version = request.default_version(key).unwrap_or(self.version);
         match self.operation {
             Operation::Encrypt | Operation::Generate => key.active_version(),
             // The version belongs to a removed key that was merged into this key. Uses are only
@@ -204,7 +202,9 @@ impl Keys {
             context: Vec::new(),
         };
 
-        match self.use_cached_or_load(key_use, request, || None).await {
+        // Without a quorum, don't rely on this node's own copy of the key, which may be outdated.
+        let no_own_copy = || None;
+        match self.use_cached_or_load(key_use, request, no_own_copy).await {
             Ok(_) => Ok(true),
             // A client error means that the key is missing, disabled or of another type.
             Err(error) if error.status_and_message().0 < 500 => Ok(false),
@@ -224,6 +224,8 @@ impl Keys {
         without_quorum: impl FnOnce() -> Option<Result<StoredKey, KeyError>>,
     ) -> KeyUseFuture<'a, R::Output> {
         let run_cached = |cached: &Arc<CachedKey>| self.try_with_cached(cached, key_use, &request);
+        // `with_cached` returns `None` if the key is not cached, and `run_cached` if the cached key
+        // may be outdated. In both cases, the key must be loaded.
         if is_small(request.bytes())
             && let Some(result) = self.cache.with_cached(key_use.name, run_cached).flatten()
         {
@@ -379,18 +381,26 @@ impl Keys {
         }
     }
 
+    /// Returns whether a cluster itself stores the keys, so that other nodes can change a key while
+    /// this node has it cached. No other keystore supports key versions.
+    pub(crate) fn keys_are_in_cluster(&self) -> bool {
+        self.gateway().has_versions()
+    }
+
     /// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't
     /// retry, so they must not get errors caused by a stale cache.
     ///
-    /// In a cluster, another node may have enabled the key or a version, or may have replaced the
-    /// key or added another one to it. For other keystores, `cache.expiry` limits the age of a key.
+    /// In a cluster, another node may have enabled the key or a version, replaced the key, or
+    /// merged a removed key into it. For other keystores, `cache.expiry` limits the age of a key.
     fn is_definitive(&self, request: &impl UseRequest, error: &KeyError) -> bool {
         match error {
+            // These errors depend on the state of the key: whether it is enabled, and whether it
+            // has versions from Vault that need a context. They always lead to `reload_key`.
             KeyError::Disabled | KeyError::VersionDisabled(_) | KeyError::MissingContext => false,
-            KeyError::NoHmacVersion | KeyError::WrongPurpose(_) => !self.gateway().has_versions(),
+            KeyError::NoHmacVersion | KeyError::WrongPurpose(_) => !self.keys_are_in_cluster(),
             // No other copy of the key could decrypt a malformed ciphertext.
             KeyError::NotAuthentic | KeyError::VersionMissing(_) => {
-                request.is_malformed() || !self.gateway().has_versions()
+                request.is_malformed() || !self.keys_are_in_cluster()
             }
             _ => true,
         }
@@ -413,7 +423,7 @@ impl Keys {
         let record = |number| {
             let is_first_in_hour = cached.record_use(number, hour, operations);
             // Only a cluster stores the last uses.
-            if is_first_in_hour && self.gateway().has_versions() {
+            if is_first_in_hour && self.keys_are_in_cluster() {
                 self.cache.uses().record_use(name, number, hour, operations);
             }
         };

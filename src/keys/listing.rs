@@ -4,6 +4,8 @@
 //! response, `continue_at` holds a *token*: a pattern that also names the key at which to continue.
 //! On the last page, `continue_at` is empty.
 
+use std::borrow::Cow;
+
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::{KeyName, ListPattern};
@@ -108,7 +110,8 @@ impl Keys {
     /// Returns the names, and the prefixes with `*`, that `identity` may list. They are sorted, and
     /// don't overlap.
     pub fn allowed_list_patterns(&self, identity: &Identity) -> Vec<String> {
-        // Each `allow` rule for the list route ends in a candidate pattern.
+        // The candidates are the ends of the `allow` rules for the list route. For example, the
+        // rule `/v1/key/list/app*` gives `app*`.
         let mut patterns = self.guard.rules_below(identity, Operation::List.path());
         // Also try the pattern for all keys, which is allowed for the admin, or by a rule that
         // covers more than this route. Then keep only the patterns that the policy allows.
@@ -143,7 +146,7 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// Fails like [`Self::list`] if the listing for any rule fails.
+    /// Fails like [`Self::list`] if the listing for any pattern fails.
     pub async fn list_allowed(
         &self,
         permission: Permission<'_, List>,
@@ -151,32 +154,31 @@ impl Keys {
     ) -> Result<Listing, KeyError> {
         let identity = permission.identity();
         let is_admin = self.guard.is_admin(identity);
+        // Each name needs its own check, because a `deny` rule may cover a part of an allowed
+        // prefix.
         let is_allowed = |name: &str| {
             is_admin || (!self.guard.is_reserved(name) && self.may_list(identity, name))
         };
 
         let mut names = Vec::new();
         let mut bytes = 0;
-        for rule in self.allowed_list_patterns(identity) {
+        for allowed in self.allowed_list_patterns(identity) {
             // The response is full. A `continue_at` that is not empty shows that more names may
             // follow.
             if bytes > LIST_RESPONSE_BYTES_MAX {
                 return Ok(Listing {
                     names,
-                    continue_at: rule,
+                    continue_at: allowed,
                 });
             }
 
-            let rule_pattern = List::target(&rule)?;
-            // If `after` lies within this rule, start there instead of at the rule's first name.
-            let is_resumed = after > rule_pattern.prefix && after.starts_with(rule_pattern.prefix);
-            let token = is_resumed.then(|| rule_pattern.token(after));
-            let pattern = List::target(token.as_ref().unwrap_or(&rule))?;
-
+            let resumed = resume_at(&allowed, after)?;
+            let pattern = parse_pattern(&resumed)?;
             let is_wanted = |name: &str| {
-                // A listing treats every pattern as a prefix, but a rule without `*` is one name.
-                let matches_rule = rule.ends_with('*') || name == rule;
-                name > after && matches_rule && is_allowed(name)
+                // A listing treats every pattern as a prefix, but without `*`, the policy allows
+                // only that one name.
+                let is_covered = allowed.ends_with('*') || name == allowed;
+                name > after && is_covered && is_allowed(name)
             };
 
             let part = self.list_at_most(pattern, usize::MAX, is_wanted).await?;
@@ -240,9 +242,10 @@ impl Keys {
         self.change(permission, restore).await.map(drop)
     }
 
-    /// Returns the first page of the removed keys whose names start with `prefix`. The name
-    /// `prefix` itself sorts first, and keys with the same name are never split across pages, so a
-    /// limit of 1 is enough to get all removed keys with exactly that name.
+    /// Returns the removed keys with the first name, in sort order, that starts with `prefix`.
+    ///
+    /// Pass a whole name to look up all removed keys with that name. It sorts before all longer
+    /// names, and the keys of one name are never split across pages.
     pub(crate) async fn list_deleted_with_prefix(
         &self,
         prefix: &str,
@@ -256,7 +259,7 @@ impl Keys {
 
         let path = Operation::ListDeleted.path_of(pattern);
         Ok(self
-            .list_deleted_matching(&path, ListDeleted::target(pattern)?, 1)
+            .list_deleted_matching(&path, ListDeleted::target(pattern)?, /* limit */ 1)
             .await?
             .keys)
     }
@@ -289,7 +292,7 @@ impl Keys {
         let path = path.to_owned();
         let call = async move { central.deleted_keys(&path).await };
         let page = gateway
-            .read(StoreCall::List, "list", None, call)
+            .read(StoreCall::List, "list", /* name */ None, call)
             .await
             .map_err(to_key_error)?;
 
@@ -315,6 +318,22 @@ impl Keys {
             retention_hours: page.keep_hours,
             continue_at: page.continue_at,
         })
+    }
+}
+
+/// Parses a listing pattern or a token.
+fn parse_pattern(text: &str) -> Result<ListPattern<'_>, KeyError> {
+    List::target(text)
+}
+
+/// Returns the token that continues the listing of `pattern` at `name`. Returns `pattern` itself if
+/// `name` doesn't extend its prefix.
+fn resume_at<'a>(pattern: &'a str, name: &str) -> Result<Cow<'a, str>, KeyError> {
+    let parsed = parse_pattern(pattern)?;
+    if name > parsed.prefix && name.starts_with(parsed.prefix) {
+        Ok(Cow::Owned(parsed.token(name)))
+    } else {
+        Ok(Cow::Borrowed(pattern))
     }
 }
 

@@ -132,9 +132,9 @@ impl Keys {
             }
         };
 
-        // The merge of a snapshot can add a copy of the key that was rotated further, so `version`
-        // may be above the key's own highest version. Uses are only recorded for the key's own
-        // versions, so count it as a use of the highest one.
+        // A key can have a copy from a snapshot attached to it, whose versions also verify. That
+        // copy may have more versions than the key itself. Uses are only recorded for the key's own
+        // versions, so a higher version counts as the highest one.
         self.record_use(
             R::OPERATION,
             name,
@@ -153,8 +153,11 @@ impl Keys {
         name: KeyName<'_>,
     ) -> Result<(), KeyError> {
         match self.key_without_quorum(request, operation, name) {
-            Some(Err(error)) => Err(error),
-            Some(Ok(_)) | None => Ok(()),
+            // The node is not in that phase.
+            None => Ok(()),
+            // The node is in that phase. Signing and verifying need a quorum, so the result is
+            // always the error that says why the node can't serve the request.
+            Some(result) => result.map(drop),
         }
     }
 }

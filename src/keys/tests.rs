@@ -58,15 +58,20 @@ impl TestFrontEnd {
     /// Creates a front end with an empty keystore that can be made to fail.
     fn new() -> (Arc<FaultStore>, Self) {
         let store = FaultStore::new();
-        (Arc::clone(&store), Self::with_store(store, 10))
+        (
+            Arc::clone(&store),
+            Self::with_store(store, /* audit_capacity */ 10),
+        )
     }
 
     /// Creates a front end for `store` that can queue `audit_capacity` audit events.
     fn with_store(store: Arc<dyn KeyStore>, audit_capacity: usize) -> Self {
         let recorder = CapturingAuditSink::start(audit_capacity);
         let allow = vec!["/v1/key/encrypt/key-*".to_owned()];
-        let app = ("app".to_owned(), allow, Vec::new(), vec!["app".into()]);
-        let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
+        let deny = Vec::new();
+        let identities = vec!["app".into()];
+        let app_policy = ("app".to_owned(), allow, deny, identities);
+        let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app_policy].into_iter());
         let policies = Published::new(policies.expect("policies"));
         let gateway = KeystoreHandle::new(store, Handle::current());
         let authorizer = Authorizer::new(policies);
@@ -117,23 +122,20 @@ impl TestFrontEnd {
     ) -> Result<T, ClientResponse> {
         let peer = peer(identity);
         let mut request = self.receive::<R>(&peer, name);
-        let result = match self.guard.check(&mut request, Access::Authorized) {
-            Ok(()) => match Permission::of(&request) {
-                Ok(permission) => call(permission).await,
-                Err(error) => Err(error),
-            },
-            Err(refusal) => Err(refusal.into()),
+
+        let process = async {
+            self.guard.check(&mut request, Access::Authorized)?;
+            let output = call(Permission::of(&request)?).await?;
+            request.succeeded(200).await?;
+            Ok::<T, KeyError>(output)
         };
-        let error = match result {
-            Ok(output) => match request.succeeded(200).await {
-                Ok(()) => return Ok(output),
-                Err(error) => error.into(),
-            },
-            Err(error) => error,
-        };
-        request.failed(&error);
-        assert_eq!(error.status(), error.status_and_message().0);
-        Err(client_response(&error))
+        let result = process.await;
+
+        result.map_err(|error| {
+            request.failed(&error);
+            assert_eq!(error.status(), error.status_and_message().0);
+            client_response(&error)
+        })
     }
 
     async fn create(&self, name: &str) -> Result<(), ClientResponse> {
@@ -167,8 +169,11 @@ impl TestFrontEnd {
     }
 
     async fn describe(&self, name: &str) -> Result<KeyDescription, ClientResponse> {
-        let describe =
-            async |permission: Permission<'_, Describe>| self.keys.describe(permission, true).await;
+        let describe = async |permission: Permission<'_, Describe>| {
+            self.keys
+                .describe(permission, /* with_versions */ true)
+                .await
+        };
         self.send_request("root", name, describe).await
     }
 

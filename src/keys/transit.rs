@@ -295,7 +295,7 @@ impl UseRequest for Transit<Hmac> {
         self.version_or_first()
     }
 
-    fn version_chosen_by(&self, key: &VersionedKey) -> Option<u32> {
+    fn default_version(&self, key: &VersionedKey) -> Option<u32> {
         self.named_version()
             .is_none()
             .then(|| key.transit_hmac_version())

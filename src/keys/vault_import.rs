@@ -90,16 +90,19 @@ impl Keys {
         let Some(key) = key else { return Ok(()) };
         let has_retired_versions = *key.kept.start() < key.first_usable;
         self.check_imported_settings(permission, !key.deletion_allowed, has_retired_versions)?;
+        // Also check the rotation schedule, which the call above doesn't cover.
         permission.check_deny_rules(&self.guard, &settings(key))
     }
 
-    /// Checks that no `deny` rule forbids the settings that an import would apply.
-    /// This check needs no backup, only what Vault reports about any key. To get a backup, a client
-    /// must make the key exportable in Vault, so it should learn of a denial before that step.
+    /// Checks that no `deny` rule forbids the deletion protection, or disabling the retired
+    /// versions.
+    ///
+    /// This check needs no backup, so a client can run it before it makes the key exportable in
+    /// Vault.
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if a `deny` rule forbids the protection, or disabling the retired versions.
+    /// [`KeyError`] if a `deny` rule forbids either.
     pub fn check_imported_settings(
         &self,
         permission: &Permission<'_, ImportFromVault>,
@@ -247,35 +250,45 @@ fn stored_versions(
     };
     let last_number = key.kept.end() + u32::from(new_version.is_some());
 
-    let encode = |number| {
-        // A version is either in the backup, or the new one, or trimmed and without key material.
-        let imported = key.version(number);
-        let material = match &imported {
-            Some(imported) => Some(imported),
-            None if number == last_number => new_version.as_ref(),
-            None => None,
-        };
-        let state = match material {
-            None => VersionState::Erased,
-            Some(_) if number < key.first_usable => VersionState::Disabled,
-            Some(_) => VersionState::Enabled,
-        };
-        // Every stored key needs a value for its first version. If that version was trimmed,
-        // `first` is a placeholder, and the state stays `Erased`.
-        let version = if number == FIRST_VERSION {
-            Some(first)
-        } else {
-            material
-        };
-
-        Ok(StoredVersion {
-            number,
-            value: version.map(AnyVersion::encode).transpose()?,
-            state,
-            created_at: version.unwrap_or(first).summary().created_at,
-            last_use: None,
+    (FIRST_VERSION..=last_number)
+        .map(|number| {
+            let imported = key.version(number);
+            let real_version = if imported.is_none() && number == last_number {
+                new_version.as_ref()
+            } else {
+                imported.as_ref()
+            };
+            stored_version(key, number, real_version, first)
         })
+        .collect()
+}
+
+/// Encodes the version `number` of `key`. `real_version` is `None` if that version was trimmed.
+fn stored_version(
+    key: &VaultKey,
+    number: u32,
+    real_version: Option<&AnyVersion>,
+    first: &AnyVersion,
+) -> Result<StoredVersion, KeyGenerationError> {
+    let state = match real_version {
+        None => VersionState::Erased,
+        Some(_) if number < key.first_usable => VersionState::Disabled,
+        Some(_) => VersionState::Enabled,
     };
 
-    (FIRST_VERSION..=last_number).map(encode).collect()
+    // Every stored key needs a value for its first version. If that version was trimmed, `first` is
+    // a placeholder, and the state stays `Erased`.
+    let version_to_store = if number == FIRST_VERSION {
+        Some(first)
+    } else {
+        real_version
+    };
+
+    Ok(StoredVersion {
+        number,
+        value: version_to_store.map(AnyVersion::encode).transpose()?,
+        state,
+        created_at: version_to_store.unwrap_or(first).summary().created_at,
+        last_use: None,
+    })
 }

@@ -1,11 +1,12 @@
 //! Reads the records of changes to the AWS secrets, and notices records that are damaged or lost.
 //!
-//! A record is a key whose name is that of the clients key plus a number, starting at 1. Its
-//! creator field holds the salts of the secrets. A *search* reads these names in order until it
-//! finds an unused number. A record is *lost* if it is absent although this server has seen it.
+//! The secret of each AWS KMS client is derived from the *clients key* (`aws_kms.clients_key`) and
+//! a *salt*, so a new salt replaces all secrets.
 //!
-//! The *clients key* (`aws_kms.clients_key`) is the key from which the secrets of all AWS KMS
-//! clients are derived.
+//! Each change of the salts is stored in a numbered *record*, which is a key whose creator field
+//! holds the salts. If the clients key is `k`, the records are `k--aws-secrets-1`,
+//! `k--aws-secrets-2` and so on. A *search* reads these names in order. A record is *lost* if it is
+//! absent although this server has seen it.
 
 use std::sync::atomic::Ordering;
 
@@ -71,8 +72,10 @@ impl LastRecord {
 }
 
 impl Keys {
-    /// Adds the entries from number 1 on to `entries`, up to and including the first unused number
-    /// after all records. After an error, `entries` keeps what was read until then.
+    /// Searches for records, and adds the entry of each number to `entries`, starting at 1.
+    /// Normally, the last entry is the unused number that the next record would get. After an
+    /// error, `entries` keeps what was read until then.
+    ///
     /// `last_known_number` is the number of the last record in this server's previous search, or
     /// `None` if there was no complete search.
     pub(super) async fn read_records(
@@ -95,21 +98,23 @@ impl Keys {
                 }
                 entry => entry?,
             };
-            // An absent entry among the known records is a lost record, and doesn't end the search.
-            let is_free = is_past_known_records && entry == RecordEntry::Absent;
 
-            if is_first_search {
-                // The server doesn't know yet how many records there are, so one absent entry may
-                // be a lost record. Stop only at the second absent entry in a row.
-                if is_free && entries.last() == Some(&RecordEntry::Absent) {
-                    break;
-                }
-                entries.push(entry);
-            } else {
-                entries.push(entry);
-                if is_free {
-                    break;
-                }
+            let is_absent = entry == RecordEntry::Absent;
+            let is_second_absent_in_a_row =
+                is_absent && entries.last() == Some(&RecordEntry::Absent);
+            entries.push(entry);
+
+            // A later search knows how many records there were. An absent entry among them is a
+            // lost record, and one after them is the end.
+            if !is_first_search && is_absent && is_past_known_records {
+                break;
+            }
+
+            // The first search can't tell a lost record from the end, so it looks one number
+            // further. If that is absent too, the previous number was the end.
+            if is_first_search && is_second_absent_in_a_row {
+                entries.pop();
+                break;
             }
         }
 

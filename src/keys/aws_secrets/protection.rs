@@ -123,7 +123,7 @@ impl Keys {
             record => record?.key().first().created_at,
         };
 
-        let removed = self.first_removed_keys(name).await?;
+        let removed = self.first_page_of_removed_keys(name).await?;
         Ok(removed
             .iter()
             .any(|key| key.id == id && key.deleted_at < written_at))

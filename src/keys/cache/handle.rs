@@ -217,7 +217,8 @@ impl KeyCache {
         let store = gateway.store();
         // A key directory needs no check: if another process removes a key file, the gateway
         // notices that and invalidates the cached keys.
-        if store.files().is_some() {
+        let is_key_directory = store.files().is_some();
+        if is_key_directory {
             return false;
         }
 
@@ -243,11 +244,15 @@ impl KeyCache {
             return false;
         }
 
-        // A cluster node may still cache a key that was deleted on purpose, if it has yet to learn
-        // of the deletion. Count the key as lost only if the keystore rules that out.
-        let is_not_deleted = matches!(store.may_have_unseen_deletion(name).await, Ok(false));
+        // A key that was deleted on purpose is not lost. A cluster node may still cache such a key,
+        // if it has yet to learn of the deletion.
+        let may_be_deleted_on_purpose = store.may_have_unseen_deletion(name).await.unwrap_or(true);
+        if may_be_deleted_on_purpose {
+            return false;
+        }
+
         // Check the cache again, because the key may have been evicted in the meantime.
-        is_not_deleted && self.contains(name)
+        self.contains(name)
     }
 
     /// Drops any cached keys that `command` may have changed, so that the client sees the change in
@@ -258,40 +263,17 @@ impl KeyCache {
         result: &Result<ChangeOutcome, StoreError>,
     ) {
         let name = command.name().as_str();
-        let must_drop_key = match (&command.change, result) {
-            // Even if the key already exists, the cache may hold an older key with the same name
-            // that another server has deleted.
-            (Change::Create(..), Ok(_) | Err(StoreError::Exists)) => true,
-            (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
-                true
-            }
-            // The deletion may have taken effect although it failed, so check the key later. A
-            // keystore with versions needs no check: it is a cluster, which reports each deletion
-            // to the cache.
-            (Change::Delete, Err(_)) if !self.shared.gateway.current().has_versions() => {
+        let must_drop_key = outdates_cached_key(&command.change, result);
+
+        match &command.change {
+            // The deletion has failed, but may have taken effect, so check the key later.
+            Change::Delete if !must_drop_key && !self.keystore_reports_deletions() => {
                 self.check_after_failed_deletion(command.name());
-                false
             }
-            // Keep the cached key. Clients retry creations and deletions during a keystore outage,
-            // when the cache has the only usable copy.
-            (
-                Change::Create(..)
-                | Change::CreateWith(..)
-                | Change::CreateSigning { .. }
-                | Change::Import(..)
-                | Change::Delete,
-                Err(_),
-            ) => false,
-            // The cache holds no attributes.
-            (Change::Edit(_) | Change::Alias(..), _) => false,
-            (Change::Restore(_, RestoreMode::As(other)), _) => {
-                // The removed key is restored under the name `other`, so both names are affected.
-                self.invalidate(other);
-                true
-            }
-            // Even a failed change may have taken effect.
-            _ => true,
-        };
+            // The removed key is restored under the name `other`, so both names are affected.
+            Change::Restore(_, RestoreMode::As(other)) => self.invalidate(other),
+            _ => {}
+        }
 
         if must_drop_key {
             self.invalidate(name);
@@ -299,6 +281,12 @@ impl KeyCache {
             // The cached key stays, but a load in flight may have read the state before the change.
             self.shared.detach(&mut self.lock_loads(), name);
         }
+    }
+
+    /// Returns whether the keystore is sure to notify the cache of each deletion. A cluster's own
+    /// keystore does, and is recognized by its support for key versions.
+    fn keystore_reports_deletions(&self) -> bool {
+        self.shared.gateway.current().has_versions()
     }
 
     /// Drops the key `name` from the cache, because it has changed in the keystore.
@@ -414,6 +402,30 @@ impl KeyCache {
             .loads
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether the cached key must be dropped after `change` has ended with `result`.
+fn outdates_cached_key(change: &Change, result: &Result<ChangeOutcome, StoreError>) -> bool {
+    match (change, result) {
+        // Even if the key already exists, the cache may hold an older key with the same name that
+        // another server has deleted.
+        (Change::Create(..), Ok(_) | Err(StoreError::Exists)) => true,
+        (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => true,
+        // Keep the cached key. Clients retry creations and deletions during a keystore outage, when
+        // the cache has the only usable copy.
+        (
+            Change::Create(..)
+            | Change::CreateWith(..)
+            | Change::CreateSigning { .. }
+            | Change::Import(..)
+            | Change::Delete,
+            Err(_),
+        ) => false,
+        // The cache holds no attributes.
+        (Change::Edit(_) | Change::Alias(..), _) => false,
+        // Even a failed change may have taken effect.
+        _ => true,
     }
 }
 

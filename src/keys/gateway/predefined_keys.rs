@@ -74,7 +74,8 @@ impl KeyCreationSettings {
 }
 
 /// Returns a warning if an ordinary client created the key used to derive AWS KMS client secrets.
-/// That client may know all the secrets.
+/// That client may know all the secrets. The AWS KMS clients keep working with such a key, but
+/// the admin can't sign AWS KMS requests with it.
 ///
 /// Returns `None` if the admin or a server created the key, or if the key can't be read.
 pub async fn clients_key_warning(
@@ -125,7 +126,10 @@ const REPLACEMENT_AT_CENTRAL_SERVER: &str = "Keep the key, which may encrypt dat
 /// into the key may supply the HMAC key.
 async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
     if let Some(central) = store.central() {
-        let description = central.describe_key(name.as_str(), false).await.ok()?;
+        let description = central
+            .describe_key(name.as_str(), /* with_versions */ false)
+            .await
+            .ok()?;
         return Some(description.created_by);
     }
 
@@ -283,7 +287,7 @@ async fn exists_at_central_server(store: &dyn KeyStore, name: KeyName<'_>) -> bo
         return false;
     };
 
-    let describe = central.describe_key(name.as_str(), false);
+    let describe = central.describe_key(name.as_str(), /* with_versions */ false);
     let result = tokio::time::timeout(STORE_CALL_TIMEOUT, describe).await;
     matches!(result, Ok(Ok(_)))
 }
@@ -320,6 +324,7 @@ mod tests {
 
         for (created_by, is_trusted) in [
             ("admin", true),
+            // A server without an admin records this creator.
             ("disabled", true),
             (CLIENTS_KEY_CREATOR, true),
             (client.as_str(), false),

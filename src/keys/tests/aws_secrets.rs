@@ -27,12 +27,16 @@ async fn replace(server: &TestFrontEnd, keep_old_seconds: u32) {
 /// Returns the HMAC inputs of all valid secrets of a client, after the server has read the records
 /// again.
 async fn valid_secrets(server: &TestFrontEnd) -> Result<Vec<Vec<u8>>, ClientResponse> {
+    // Drop the records from the key cache. No test writes more than four.
     for number in 1..=4 {
         server.cache.invalidate(&name_of("key", number));
     }
+
+    // Let the result of the server's last search for records expire.
     tokio::time::pause();
     tokio::time::advance(KNOWLEDGE_AGE_MAX).await;
     tokio::time::resume();
+
     let secrets = server
         .keys
         .aws_secrets(name("key"))
@@ -151,8 +155,13 @@ async fn an_unreadable_record_counts_as_absent_only_for_limited_credentials() {
 #[tokio::test]
 async fn an_ordinary_key_with_the_name_of_a_record_is_deleted_unless_a_record_follows() {
     let (_, server) = TestFrontEnd::with_key().await;
+
+    // No record follows the ordinary key, so it can be deleted.
     server.create("key--aws-secrets-1").await.expect("created");
     server.delete("key--aws-secrets-1").await.expect("deleted");
+
+    // The replacement skips the occupied number 1, and writes record 2. Now the ordinary key is
+    // protected too, because servers could end their search for records at the unused number.
     server.create("key--aws-secrets-1").await.expect("created");
     replace(&server, 0).await;
     for number in [1, 2] {

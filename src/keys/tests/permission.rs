@@ -131,24 +131,15 @@ async fn success_is_not_reported_without_an_audit_record() {
     let (_store, front_end) = TestFrontEnd::with_key().await;
     front_end.recorder.make_unwritable();
     let unrecorded = Err(refused(503, "audit log not writable"));
-    assert_eq!(
-        front_end.create("other").await,
-        unrecorded,
-        "the audit record is not written"
-    );
-    assert_eq!(
-        front_end.create("third").await,
-        unrecorded,
-        "the change does not start"
-    );
-    assert!(
-        !front_end
-            .cache
-            .gateway()
-            .list("third", None, 1)
-            .await
-            .is_ok_and(|page| !page.names.is_empty())
-    );
+
+    // The first change runs, and only then finds that its record can't be written.
+    assert_eq!(front_end.create("other").await, unrecorded);
+
+    // The audit log is now known to be unwritable, so the next change doesn't even start.
+    assert_eq!(front_end.create("third").await, unrecorded);
+    let gateway = front_end.cache.gateway();
+    let page = gateway.list("third", None, 1).await.expect("a listing");
+    assert!(page.names.is_empty(), "the key must not be created");
 }
 
 #[test]

@@ -1,9 +1,13 @@
 //! Tests of the cache actor: timers, offline mode, reload.
 //!
 //! `start(any, unused, offline)` takes the three [`ExpirySettings`] in seconds, and 0 disables a
-//! timer. All keys are evicted every `any` seconds, and idle keys within `unused` seconds. During a
-//! keystore outage, a nonzero `offline` replaces both timers. The gateway probes the keystore every
-//! 10 seconds, and the keystore has the two keys in [`KEYS`].
+//! timer. One timer evicts all keys every `any` seconds. Another fires every `unused / 2` seconds,
+//! and evicts the keys that were idle since it last fired. During a keystore outage, a nonzero
+//! `offline` replaces both timers.
+//!
+//! A *probe* tests whether the keystore works. The gateway runs one every 10 seconds. With a
+//! nonzero `offline`, a timer also runs one before it evicts. The keystore has the two keys in
+//! [`KEYS`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -186,10 +190,13 @@ fn offline_caching_suspends_the_other_timers() {
 #[test]
 fn keys_are_not_evicted_before_a_probe_detects_a_keystore_outage() {
     run(async {
+        // The outage begins just after the gateway's probe at 10 s. In each case, a timer fires
+        // before its next probe at 20 s.
         for (any, unused) in [(11, 0), (0, 22), (13, 4)] {
             let fixture = start(any, unused, 1000).await;
             fixture.load_all().await;
             fixture.advance_seconds(10).await;
+            // Reload any keys that a timer has already evicted.
             fixture.load_all().await;
             fixture.store.set_failing(true);
             fixture.advance_seconds(500).await;
@@ -207,6 +214,7 @@ fn a_timer_that_fires_during_the_probe_of_another_timer_still_evicts() {
         fixture.advance_seconds(98).await;
         fixture.load_all().await;
 
+        // Block all keystore calls, so that the probe of the first timer is still running at 100 s.
         fixture.store.hold(true);
         fixture.advance_seconds(2).await;
         assert_eq!(fixture.cache.len(), 2, "the probe has not ended");
@@ -238,7 +246,8 @@ fn keys_are_kept_while_the_store_refuses_everything() {
     });
 }
 
-/// One failed call doesn't mean that the whole keystore is offline.
+/// A damaged key makes single calls fail, which doesn't mean that the whole keystore is offline.
+/// One refused listing stands in for such a call.
 #[test]
 fn a_damaged_key_does_not_take_the_store_offline() {
     run(async {

@@ -354,11 +354,18 @@ async fn a_create_evicts_an_older_key_of_that_name() {
 async fn loads_are_bounded() {
     let (store, cache) = with_key().await;
     store.hold(true);
+
+    // Fill all slots with loads that never end.
     {
         let mut in_flight = cache.lock_loads();
         let (_outcome, pending) = watch::channel(None);
         for _ in 0..KEY_LOADS_MAX {
-            in_flight.start("other", 0, 1, pending.clone());
+            in_flight.start(
+                "other",
+                /* generation */ 0,
+                FIRST_VERSION,
+                pending.clone(),
+            );
         }
     }
     let refused = cache.load(name("key")).await.err().expect("refused");
@@ -368,7 +375,9 @@ async fn loads_are_bounded() {
     };
     assert!(matches!(*error, StoreError::Overloaded { .. }));
     assert_eq!(store.calls(Operation::Get), 0);
-    cache.lock_loads().end("other", 0);
+
+    // Free the slot of the first load.
+    cache.lock_loads().end("other", /* id */ 0);
     let load = start_load(&store, &cache, "key").await;
     store.hold(false);
     load.await.expect("no panic").expect("a key");
@@ -467,6 +476,8 @@ async fn a_keystore_without_versions_is_queried_once() {
     assert_eq!(store.calls(Operation::Get), 1);
 }
 
+/// After a failed deletion, the cache reads the key in the background every two seconds, until the
+/// keystore shows whether it still exists.
 #[tokio::test(start_paused = true)]
 async fn a_key_is_dropped_once_its_failed_deletion_is_known_to_have_taken_effect() {
     for is_deleted in [true, false] {
@@ -477,8 +488,12 @@ async fn a_key_is_dropped_once_its_failed_deletion_is_known_to_have_taken_effect
         }
         store.set_failing(true);
         change(&cache, Change::Delete).await.expect_err("an outage");
+
+        // The key stays however long the reads fail.
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert!(is_cached(&cache, "key"));
+
+        // Leave time for several successful reads.
         store.set_failing(false);
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(is_cached(&cache, "key"), !is_deleted);
