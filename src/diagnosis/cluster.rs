@@ -83,20 +83,24 @@ fn two_leaders(observations: &Observations<'_>) -> Option<Finding> {
         .members()
         .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name))
         .collect::<Vec<_>>();
-    let pair = leaders.iter().find_map(|(name, own_facts)| {
-        // A leader reports a lag for each of its members.
-        let is_own_member = |other: &str| own_facts.lags.contains_key(other);
-        let (rival, _) = leaders.iter().find(|(other, facts)| {
-            other != name && facts.cluster_id == own_facts.cluster_id && !is_own_member(other)
-        })?;
-        Some([*name, *rival])
-    })?;
 
     let message =
         "lead two clusters with the same ID, which can create different keys with one name";
     let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in \
                   repair/recovery.md";
-    Some(Finding::new(Critical, "two_leaders", message, action).on(pair))
+
+    for &(name, facts) in &leaders {
+        for &(other, other_facts) in &leaders {
+            let has_same_id = facts.cluster_id == other_facts.cluster_id;
+            // A leader reports a lag for each of its members.
+            let lists_other = facts.lags.contains_key(other);
+            if other != name && has_same_id && !lists_other {
+                let finding = Finding::new(Critical, "two_leaders", message, action);
+                return Some(finding.on([name, other]));
+            }
+        }
+    }
+    None
 }
 
 /// Describes each setting that doesn't have the same value on all `nodes`, given their names and
@@ -240,21 +244,24 @@ fn kv_limit(observations: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(Warning, "kv_limit", message, action))
 }
 
-/// Compares the memory that the state needs with the smallest limit of a member, including members
-/// that don't respond.
+/// Reports that the memory which the cluster's data needs is close to or above the smallest limit
+/// of any member, including members that don't respond.
 fn memory_limit(observations: &Observations<'_>) -> Option<Finding> {
     let needed = observations
         .members()
-        .filter_map(|(_, facts)| facts.needed_memory);
+        .filter_map(|(_, facts)| facts.needed_memory)
+        .max()?;
     let limits = observations
         .members()
         .flat_map(|(_, facts)| &facts.memory_limits)
         .map(|(name, limit)| (name.as_str(), *limit))
         .collect::<BTreeSet<_>>();
-    let (needed, limit) = high_usage(&Usage {
-        used: needed.max()?,
+    let usage = Usage {
+        used: needed,
         limit: limits.iter().map(|(_, limit)| *limit).min(),
-    })?;
+    };
+    // There is no finding unless the usage is close to the limit.
+    let (_, limit) = high_usage(&usage)?;
 
     let effect = if needed > limit {
         "new keys, versions and secrets are refused"
@@ -278,10 +285,10 @@ fn memory_limit(observations: &Observations<'_>) -> Option<Finding> {
     Some(Finding::new(severity, "memory_limit", message, action).on(smallest))
 }
 
-/// Compares the memory that the state needs with the limits of the members that have
-/// `cluster.low_memory: warn`.
+/// Reports like [`memory_limit`] for the members that have `cluster.low_memory: warn`. The cluster
+/// refuses nothing at their limits.
 fn unenforced_memory_limit(observations: &Observations<'_>) -> Option<Finding> {
-    let short_nodes = observations.nodes.iter().filter_map(|(name, report)| {
+    let nodes_near_limit = observations.nodes.iter().filter_map(|(name, report)| {
         let facts = report.cluster.as_ref()?;
         // Skip a limit that the cluster enforces, because the rule `memory_limit` covers it.
         if facts.memory_limits.contains_key(*name) {
@@ -295,7 +302,7 @@ fn unenforced_memory_limit(observations: &Observations<'_>) -> Option<Finding> {
         Some((limit, needed, *name))
     });
     // Report the node with the smallest limit.
-    let (limit, needed, name) = short_nodes.min()?;
+    let (limit, needed, name) = nodes_near_limit.min()?;
 
     let message = format!(
         "needs {} MiB of memory for a start or a snapshot, and may use {} MiB; with \

@@ -26,13 +26,16 @@ fn scheduled_erasure(observations: &Observations<'_>) -> Option<Finding> {
     ))
 }
 
+/// Reports the members that have yet to erase *old records* from their disk: those of purged keys,
+/// and those encrypted with a former root key.
 fn unfinished_erasure(observations: &Observations<'_>) -> Option<Finding> {
-    // With several root keys, the findings about the rotation cover the old records.
     let members = observations.members().filter(|(_, facts)| {
-        facts
-            .secrets
-            .as_ref()
-            .is_some_and(|secrets| secrets.has_old_records && secrets.root_keys.loaded.len() == 1)
+        facts.secrets.as_ref().is_some_and(|secrets| {
+            // A member with several root keys is in the middle of a root key rotation, which has
+            // its own finding.
+            let has_one_root_key = secrets.root_keys.loaded.len() == 1;
+            secrets.has_old_records && has_one_root_key
+        })
     });
 
     let finding = Finding::new(

@@ -28,23 +28,27 @@ const CHECK_NAME_SERVERS: &str = "check the name servers, and that the member's 
 pub const CHECK_DATES: &str = "check the clock of this machine. If it is right, renew the \
                                certificate; see 'What expires' in operate/certificates.md";
 
+/// Code of the finding about an address that this command can't reach.
+const SERVER_UNREACHABLE: &str = "server_unreachable";
+
 pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     let mut member_findings = unreachable_members(observations);
-    let are_addresses_appended = append_unreachable_addresses(observations, &mut member_findings);
-    let server_findings = failed_servers(observations, are_addresses_appended);
+    let mut server_findings = failed_servers(observations);
+    report_each_outage_once(observations, &mut member_findings, &mut server_findings);
+
     quorum(observations)
         .into_iter()
         .chain(member_findings)
         .chain(one_way_links(observations))
-        .chain(lookups(observations))
+        .chain(dns_problems(observations))
         .chain(copied_members(observations))
         .chain(paused_members(observations))
         .chain(server_findings)
         .collect()
 }
 
-/// Returns the surveys of the servers that were neither removed nor left behind by a takeover.
-/// Those servers have outdated lists of members.
+/// Returns the surveys that have a current list of members. Skips the servers that were removed
+/// from the cluster, or left behind by a takeover.
 fn current_surveys<'a>(observations: &Observations<'a>) -> impl Iterator<Item = &'a Survey> {
     observations
         .surveys
@@ -92,33 +96,22 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
     }
 }
 
-/// Appends the addresses that this command can't reach to the findings about silent members, if
-/// they probably belong to those members. Returns whether it has done so.
+/// Avoids two findings about one node that is down: one because the other members can't reach it,
+/// and one because this command can't.
 ///
-/// An unreachable client address can't be matched to a member, because members don't know each
-/// other's client addresses. The addresses are therefore attributed to the silent members if there
-/// are at least as many such members as addresses.
-fn append_unreachable_addresses(
+/// Members don't know the addresses at which this command queries them, so an address can't be
+/// matched to a member. If there are enough silent members to explain all unreachable addresses,
+/// the addresses are mentioned in the findings about those members, and get none of their own.
+fn report_each_outage_once(
     observations: &Observations<'_>,
     member_findings: &mut [Finding],
-) -> bool {
-    // A node with another data directory runs at the member's address, so it can't explain an
-    // unreachable client address. Don't count that member as silent.
-    let mut silent_names = observations.silent_members();
-    for member in surveyed_members(observations) {
-        if member.absence_cause() == AbsenceCause::OtherDataDirectory {
-            silent_names.remove(&*member.name);
-        }
-    }
-    let is_about_silent_member = |finding: &&mut Finding| {
-        finding
-            .nodes
-            .iter()
-            .all(|name| silent_names.contains(&**name))
-    };
-    let findings_to_extend = member_findings
+    server_findings: &mut Vec<Finding>,
+) {
+    let down = possibly_down_members(observations);
+    // Each finding is about one member.
+    let down_findings = member_findings
         .iter_mut()
-        .filter(is_about_silent_member)
+        .filter(|finding| finding.nodes.iter().all(|name| down.contains(&**name)))
         .collect::<Vec<_>>();
 
     let addresses = observations
@@ -130,79 +123,84 @@ fn append_unreachable_addresses(
         })
         .collect::<Vec<_>>();
 
-    if addresses.is_empty() || addresses.len() > findings_to_extend.len() {
-        return false;
+    let are_addresses_explained = !addresses.is_empty() && addresses.len() <= down_findings.len();
+    if !are_addresses_explained {
+        return;
     }
 
-    for finding in findings_to_extend {
+    for finding in down_findings {
         finding.message += &format!(
             "; this command cannot reach {} either",
             addresses.join(", ")
         );
     }
-    true
+    server_findings.retain(|finding| finding.code != SERVER_UNREACHABLE);
 }
 
-/// Returns one finding for each given address that has provided no survey. With `skip_unreachable`,
-/// leaves out the addresses that could not be reached.
-fn failed_servers(observations: &Observations<'_>, skip_unreachable: bool) -> Vec<Finding> {
+/// Returns the names of the silent members whose process may be down.
+fn possibly_down_members<'a>(observations: &Observations<'a>) -> BTreeSet<&'a str> {
+    let mut names = observations.silent_members();
+    for member in surveyed_members(observations) {
+        // A process does run at this member's address, only with the wrong data directory.
+        if member.absence_cause() == AbsenceCause::OtherDataDirectory {
+            names.remove(&*member.name);
+        }
+    }
+    names
+}
+
+/// Returns one finding for each given address that has provided no survey.
+fn failed_servers(observations: &Observations<'_>) -> Vec<Finding> {
     observations
         .failures
         .iter()
-        .filter(|(_, failure)| match failure {
-            SurveyFailure::Unreachable(_) => !skip_unreachable,
-            _ => true,
-        })
         .map(|(address, failure)| failed_server(failure, observations).on([*address]))
         .collect()
 }
 
 fn failed_server(failure: &SurveyFailure, observations: &Observations<'_>) -> Finding {
-    // A failure is critical only if no server at all has provided a survey.
-    let severity = Severity::critical_if(observations.surveys.is_empty());
+    let has_no_survey = observations.surveys.is_empty();
 
     match failure {
-        SurveyFailure::Unsupported => Finding::new(
-            if observations.members().next().is_some() {
-                Note
-            } else {
-                Warning
-            },
-            "server_too_old",
-            "runs a release without a diagnosis",
-            "update the server; until then, use 'kes status' and 'kes cluster status'",
-        ),
-        SurveyFailure::Rejected(error) => Finding::new(
-            severity,
-            "server_rejects_diagnosis",
-            format!("rejects the request: {error}"),
-            if lacks_policies(error) {
-                "the node may lack its data, or may have been removed: check its volume and \
-                 its log, or repeat this command as the configured admin"
+        SurveyFailure::Unsupported => {
+            // An old release is only a note if a cluster member has provided a diagnosis.
+            let has_member_reported = observations.members().next().is_some();
+            let severity = if has_member_reported { Note } else { Warning };
+            let message = "runs a release without a diagnosis";
+            let action = "update the server; until then, use 'kes status' and 'kes cluster status'";
+            Finding::new(severity, "server_too_old", message, action)
+        }
+        SurveyFailure::Rejected(error) => {
+            let action = if lacks_policies(error) {
+                "the node may lack its data, or may have been removed: check its volume and its \
+                 log, or repeat this command as the configured admin"
             } else {
                 "use the configured admin, or credentials with the preset 'monitor'"
-            },
-        ),
-        SurveyFailure::Unreachable(error) => Finding::new(
-            severity,
-            "server_unreachable",
-            format!("does not respond to this command: {error}"),
-            if error.cause == AbsenceCause::Clock {
-                CHECK_DATES
-            } else if observations
+            };
+            let severity = Severity::critical_if(has_no_survey);
+            let message = format!("rejects the request: {error}");
+            Finding::new(severity, "server_rejects_diagnosis", message, action)
+        }
+        SurveyFailure::Unreachable(error) => {
+            // Only a cluster with sites can have had a takeover.
+            let has_sites = observations
                 .members()
-                .any(|(_, facts)| !facts.site.is_empty())
-            {
-                // Only a cluster with sites can have had a takeover.
-                "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
-                 it; otherwise see 'KesDown' in repair/alerts.md"
+                .any(|(_, facts)| !facts.site.is_empty());
+            let action = if error.cause == AbsenceCause::Clock {
+                CHECK_DATES
+            } else if has_sites {
+                "if a takeover has excluded it, run 'kes cluster site rejoin' before you start it; \
+                 otherwise see 'KesDown' in repair/alerts.md"
             } else if error.cause == AbsenceCause::Lookup {
                 CHECK_NAME_SERVERS
             } else {
-                "check that the server runs, and the network and TLS settings; see 'KesDown' \
-                 in repair/alerts.md"
-            },
-        ),
+                "check that the server runs, and the network and TLS settings; see 'KesDown' in \
+                 repair/alerts.md"
+            };
+            let severity = Severity::critical_if(has_no_survey);
+            let message = format!("does not respond to this command: {error}");
+            Finding::new(severity, SERVER_UNREACHABLE, message, action)
+        }
     }
 }
 
@@ -312,20 +310,20 @@ fn one_way_links(observations: &Observations<'_>) -> Vec<Finding> {
 
 /// Reports the nodes that fall back to cached IP addresses, because DNS lookups are slow or fail.
 /// Skips problems that the error of an unreachable member already names.
-fn lookups(observations: &Observations<'_>) -> Option<Finding> {
+fn dns_problems(observations: &Observations<'_>) -> Option<Finding> {
     let is_reported =
-        |problem| surveyed_members(observations).any(|member| member.error.contains(problem));
-    let (nodes, problems): (BTreeSet<_>, BTreeSet<_>) = observations
-        .nodes
-        .iter()
-        .flat_map(|(name, report)| {
-            report
-                .lookup_problems
-                .iter()
-                .map(|problem| (*name, problem.as_str()))
-        })
-        .filter(|(_, problem)| !is_reported(*problem))
-        .unzip();
+        |problem: &str| surveyed_members(observations).any(|member| member.error.contains(problem));
+
+    let mut nodes = BTreeSet::new();
+    let mut problems = BTreeSet::new();
+    for (name, report) in &observations.nodes {
+        for problem in &report.lookup_problems {
+            if !is_reported(problem) {
+                nodes.insert(*name);
+                problems.insert(problem.as_str());
+            }
+        }
+    }
 
     let message = problems.into_iter().collect::<Vec<_>>().join("; ");
     let action = "repair the name servers before you restart anything, because the last addresses \
@@ -364,7 +362,9 @@ fn stopped_member(member: &SurveyedMember) -> Finding {
     Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
 }
 
-/// Reports the recent pauses of the members that don't respond now, and so can't report them.
+/// Reports the silent members whose process was recently *paused*, which means that it did not get
+/// to run, for example because of swapping. Each member measures that time itself. The other
+/// members remember it from its last response.
 fn paused_members(observations: &Observations<'_>) -> Vec<Finding> {
     let silent_members = observations
         .surveys
@@ -388,9 +388,10 @@ fn paused_members(observations: &Observations<'_>) -> Vec<Finding> {
 
 /// Reports how many more voters may fail, as seen by the server that reaches the most.
 fn quorum(observations: &Observations<'_>) -> Option<Finding> {
-    let (available, missing) = current_surveys(observations)
-        .map(voters)
-        .max_by_key(|(available, missing)| (*available, missing.len()))?;
+    // Among servers that reach equally many voters, use the one that knows the most voters.
+    let Voters { available, missing } = current_surveys(observations)
+        .map(voters_in)
+        .max_by_key(|voters| (voters.available, voters.missing.len()))?;
     let total = available + missing.len();
     // No voter is known, as for a server that is not part of a cluster.
     if total == 0 {
@@ -452,8 +453,15 @@ fn no_quorum_action(observations: &Observations<'_>) -> &'static str {
     }
 }
 
-/// Returns the number of voters that can accept changes, and the names of the other voters.
-fn voters(survey: &Survey) -> (usize, Vec<&str>) {
+/// The voters of a cluster, as one server sees them.
+struct Voters<'a> {
+    /// Number of voters that can accept changes.
+    available: usize,
+    /// Names of the other voters.
+    missing: Vec<&'a str>,
+}
+
+fn voters_in(survey: &Survey) -> Voters<'_> {
     let server = &survey.server;
     let is_voter = server.cluster.as_ref().is_some_and(|facts| facts.voter);
     let own = is_voter.then_some((&server.name, Some(server)));
@@ -467,10 +475,10 @@ fn voters(survey: &Survey) -> (usize, Vec<&str>) {
         .into_iter()
         .chain(others)
         .partition(|(_, report)| report.is_some_and(accepts_changes));
-    (
-        available.len(),
-        missing.iter().map(|(name, _)| name.as_str()).collect(),
-    )
+    Voters {
+        available: available.len(),
+        missing: missing.iter().map(|(name, _)| name.as_str()).collect(),
+    }
 }
 
 fn accepts_changes(report: &NodeReport) -> bool {

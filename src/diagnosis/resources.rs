@@ -1,4 +1,7 @@
 //! Findings about certificates that expire, folders that fill up, and the limits of key versions.
+//!
+//! A certificate is *due* if it must be renewed soon. One with a lifetime of years is *announced*
+//! earlier, 90 days before it expires, which is only a note.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +39,6 @@ fn server_certificate(report: &NodeReport) -> Option<Finding> {
     let severity = match seconds_left / DAY {
         ..3 => Critical,
         3..14 => Warning,
-        // The server requests an early notice for a certificate with a long lifetime.
         _ if report.is_certificate_announced => Note,
         _ => return None,
     };
@@ -77,8 +79,6 @@ fn certificates(observations: &Observations<'_>) -> Vec<Finding> {
     });
 
     let mut findings = BTreeMap::new();
-    // A certificate is *due* if it must be renewed soon, and *announced* if only an early notice is
-    // needed.
     let expiring = reported
         .chain(local)
         .filter(|(_, _, facts)| facts.is_due || facts.is_announced);

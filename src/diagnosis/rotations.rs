@@ -87,11 +87,11 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
         files.root_keys != facts.root_keys.loaded
     })
     .or_else(|| unfinished_encryption(&members))
-    .or_else(|| root_key_files(&members, is_complete));
+    .or_else(|| next_root_key_step(&members, is_complete));
     let join_secret = not_loaded(&members, JOIN_SECRET, "join_secret", |files, facts| {
         files.join_secrets != facts.join_secrets.loaded
     })
-    .or_else(|| join_secret_files(&members, is_complete));
+    .or_else(|| next_join_secret_step(&members, is_complete));
 
     let mut findings = root_key.into_iter().chain(join_secret).collect::<Vec<_>>();
     if !is_complete {
@@ -155,7 +155,7 @@ fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
 
 /// Reports root keys besides the active one. `is_complete` says whether all members are among the
 /// `members`.
-fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
+fn next_root_key_step(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
     let active = &members.first()?.facts.active_root_key;
     // Give no advice while a member lags behind, which other findings report.
     if members
@@ -178,63 +178,59 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
     // All members have the active key first. Any other key is either a new one that is not in use
     // yet, or a former one.
     let other = lists.other_than(active)?;
-    let root_key_authenticates_nodes = members.iter().any(|member| {
-        member
-            .facts
-            .join_secrets
-            .loaded
-            .iter()
-            .any(|id| id == ROOT_KEY_AS_JOIN_SECRET)
-    });
-
-    let is_former = lists.is_former(other);
-    let (severity, kind, action) = if !is_former && lists.is_everywhere(other) {
-        (
-            Note,
-            "unused",
-            "if that key is the newer one, put it first on all nodes, and reload; otherwise keep \
-             a copy of its line for older snapshots, and remove it; see step 3 of \
-             'Rotate the root key' in operate/root-key.md",
-        )
-    } else if !is_former {
-        (
-            Note,
-            "unused",
-            "if that key is the newer one, add it on the other nodes too, and reload; otherwise \
-             keep a copy of its line for older snapshots, and remove it; see step 2 of \
-             'Rotate the root key' in operate/root-key.md",
-        )
-    } else if !is_complete || members.iter().any(|member| member.facts.has_old_records) {
-        (
-            Note,
-            "former",
-            "wait until 'kes cluster status' names no members with older records; \
-             see step 5 of 'Rotate the root key' in operate/root-key.md",
-        )
+    let finding = if lists.is_former(other) {
+        former_key(members, is_complete, other, active)
     } else {
-        // Without a join secret, a holder of the former key can still pose as a node.
-        (
-            if root_key_authenticates_nodes {
-                Warning
-            } else {
-                Note
-            },
-            "former",
-            "keep a copy of its line for older snapshots, leave only the first key in the files, \
-             and reload; see step 6 of 'Rotate the root key' in operate/root-key.md",
-        )
+        unused_key(&lists, other, active)
+    };
+    Some(finding.on(lists.members(|loaded| loaded.contains(other))))
+}
+
+/// Reports the root key `unused`, which is loaded, but is neither the `active` nor a former one.
+fn unused_key(lists: &SecretLists<'_>, unused: &String, active: &str) -> Finding {
+    let action = if lists.is_everywhere(unused) {
+        "if that key is the newer one, put it first on all nodes, and reload; otherwise keep a \
+         copy of its line for older snapshots, and remove it; see step 3 of 'Rotate the root key' \
+         in operate/root-key.md"
+    } else {
+        "if that key is the newer one, add it on the other nodes too, and reload; otherwise keep a \
+         copy of its line for older snapshots, and remove it; see step 2 of 'Rotate the root key' \
+         in operate/root-key.md"
     };
 
     let message =
-        format!("has loaded the {kind} root key {other} besides the active one, {active}");
-    Some(
-        Finding::new(severity, ROOT_KEY, message, action)
-            .on(lists.members(|loaded| loaded.contains(other))),
-    )
+        format!("has loaded the unused root key {unused} besides the active one, {active}");
+    Finding::new(Note, ROOT_KEY, message, action)
 }
 
-/// Reports that members list the root key `first` before the `active` one. The advice covers both
-/// cases, because after a restore no member knows which key is newer.
+/// Reports the root key `former`, which is still loaded although `active` has replaced it.
+fn former_key(members: &[Member<'_>], is_complete: bool, former: &str, active: &str) -> Finding {
+    let message =
+        format!("has loaded the former root key {former} besides the active one, {active}");
+
+    let may_be_needed = !is_complete || members.iter().any(|member| member.facts.has_old_records);
+    if may_be_needed {
+        let action = "wait until 'kes cluster status' names no members with older records; see \
+                      step 5 of 'Rotate the root key' in operate/root-key.md";
+        return Finding::new(Note, ROOT_KEY, message, action);
+    }
+
+    // Without a join secret, nodes authenticate each other with the root key. A holder of the
+    // former key can then still pose as a node.
+    let authenticates_nodes = members
+        .iter()
+        .flat_map(|member| &member.facts.join_secrets.loaded)
+        .any(|id| id == ROOT_KEY_AS_JOIN_SECRET);
+    let severity = if authenticates_nodes { Warning } else { Note };
+    let action = "keep a copy of its line for older snapshots, leave only the first key in the \
+                  files, and reload; see step 6 of 'Rotate the root key' in operate/root-key.md";
+    Finding::new(severity, ROOT_KEY, message, action)
+}
+
+/// Reports that members list the root key `first` before the `active` one.
+///
+/// Unless `first` is known as a former key, it may be newer or older than the active one, as after
+/// a restore. The advice then names the step for either case.
 fn inactive_first_key(lists: &SecretLists<'_>, first: &String, active: &str) -> Finding {
     let action = if lists.is_former(first) {
         "a rotation has replaced the first key: put the active key first, and reload"
@@ -255,7 +251,7 @@ fn inactive_first_key(lists: &SecretLists<'_>, first: &String, active: &str) -> 
 }
 
 /// Reports members that disagree on the first join secret, or that accept a second one.
-fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
+fn next_join_secret_step(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
     let lists = SecretLists(
         members
             .iter()

@@ -3,6 +3,14 @@
 //! A member writes *scheduled* snapshots to a directory or bucket and verifies them, so they count
 //! as backups. A *downloaded* snapshot was sent to a client. The cluster can't tell whether the
 //! client has stored it, so it only makes the number of keys without a backup uncertain.
+//!
+//! Members report the number of keys in their snapshots differently, depending on their release:
+//!
+//! | release | `keys_with_backup`       | `keys_only_downloaded` |
+//! |---------|--------------------------|------------------------|
+//! | current | scheduled                | downloaded only        |
+//! | older   | scheduled and downloaded | `None`                 |
+//! | oldest  | `None`                   | `None`                 |
 
 use std::fmt;
 
@@ -69,11 +77,10 @@ impl KeyBackup {
     }
 }
 
-/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if the member runs
-/// an older release that doesn't report this number.
+/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if the member's
+/// report doesn't show it.
 fn verified_keys(facts: &MemberFacts) -> Option<u64> {
-    // Older releases don't report `keys_only_downloaded`, and include those keys in
-    // `keys_with_backup`. That number is therefore only usable if no snapshot was downloaded.
+    // The count of an older release is only usable if no snapshot was downloaded.
     let includes_download =
         facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
     if includes_download {
@@ -89,7 +96,10 @@ fn uncertainty_of(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
         return has_snapshots.then_some("a member runs an older release");
     };
 
-    if keys_with_backup.saturating_add(facts.keys_only_downloaded.unwrap_or(0)) > verified {
+    // No scheduled snapshot has more than `verified` keys, so any further keys are in a download.
+    let keys_in_any_snapshot =
+        keys_with_backup.saturating_add(facts.keys_only_downloaded.unwrap_or(0));
+    if keys_in_any_snapshot > verified {
         return Some("the cluster cannot tell whether a downloaded snapshot was stored");
     }
     facts
@@ -284,5 +294,7 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
 
 /// Returns whether a member's latest snapshot is older than two intervals plus [`GRACE_SECONDS`].
 fn is_overdue(scheduled: &ScheduledSnapshots, now: i64) -> bool {
-    scheduled.age(now).saturating_sub(GRACE_SECONDS) / 2 > scheduled.interval
+    let age_beyond_grace = scheduled.age(now).saturating_sub(GRACE_SECONDS);
+    // Halve the age, because doubling the interval could overflow.
+    age_beyond_grace / 2 > scheduled.interval
 }

@@ -271,14 +271,17 @@ fn the_limits_of_keys_memory_and_secrets_are_announced() {
 #[test]
 fn a_single_mistake_of_a_client_or_a_past_problem_is_a_note() {
     use ClientProblemKind::{Denied, RemovedKey};
-    for (severity, kind, count, age) in [
+    for (severity, kind, count, age_seconds) in [
+        // Fewer than three denials may be a typing error.
         (Note, Denied, 2, 0),
         (Warning, Denied, 3, 0),
+        // The use of a removed key is no such mistake, so even one is critical.
         (Critical, RemovedKey, 1, 0),
+        // A problem is past after 300 seconds without a repetition.
         (Note, RemovedKey, 9, 301),
     ] {
         assert_findings(&[(severity, kind.as_str())], |node| {
-            add_client(node, kind, count, age);
+            add_client(node, kind, count, age_seconds);
         });
     }
 }
@@ -433,10 +436,13 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
         findings
     };
 
+    // One silent member explains one unreachable address.
     let explained = warnings(&["b:1"]);
     assert_eq!(codes(&explained), [(Warning, "member_unreachable")]);
     assert!(explained[0].message.contains("b:1 (refused)"));
 
+    // With two addresses, it is unknown which one belongs to the silent member, so both get their
+    // own finding.
     let codes = warnings(&["b:1", "c:1"])
         .iter()
         .map(|finding| finding.code)
@@ -630,7 +636,14 @@ fn failed_lookups_get_advice_about_name_servers() {
     }
 
     let findings = findings_of([isolated_survey]);
-    assert_eq!(findings.len(), 3);
+    assert_eq!(
+        codes(&findings),
+        [
+            (Critical, "no_quorum"),
+            (Warning, "member_unreachable"),
+            (Warning, "member_unreachable")
+        ]
+    );
     assert!(
         findings
             .iter()
