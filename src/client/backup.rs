@@ -38,6 +38,7 @@ impl BackupSource {
     }
 
     fn has_quorum(&self) -> bool {
+        // A node without a quorum sets `problem` to the reason.
         self.listing.problem.is_empty()
     }
 
@@ -50,7 +51,10 @@ impl BackupSource {
 
 impl Client {
     /// `GET /v1/cluster/backup/list`: lists the files of all members, preferably at a node with a
-    /// quorum. `newer_than` requests a file whose name has a later Unix time.
+    /// quorum.
+    ///
+    /// `newer_than` doesn't filter the listing. It makes the cluster write a new snapshot, whose
+    /// name has a later Unix time.
     pub async fn list_backup(&self, newer_than: Option<i64>) -> Result<BackupSource, ClientError> {
         let query = newer_than.map_or_else(String::new, |time| format!("?newer_than={time}"));
         let call = Call::new(

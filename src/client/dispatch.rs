@@ -59,6 +59,11 @@ impl Failures {
         }
     }
 
+    /// Returns whether no server has failed so far.
+    fn is_empty(&self) -> bool {
+        self.most_informative.is_none()
+    }
+
     /// Returns whether any server has responded, though with an error status.
     fn has_error_response(&self) -> bool {
         matches!(self.most_informative, Some(Ok(_)))
@@ -129,41 +134,42 @@ impl Client {
             .iter()
             .copied()
             .filter_map(|index| balancer.try_acquire(index));
-        let mut response = self.first_response(healthy, call, &mut failures).await;
+        // A final response is one that needs no failover. Any other response goes to `failures`.
+        let mut final_response = self.first_response(healthy, call, &mut failures).await;
 
         let force = |index| balancer.force_acquire(index);
-        let has_tried_any = response.is_some() || failures.most_informative.is_some();
-        if !has_tried_any {
+        let has_tried_none = final_response.is_none() && failures.is_empty();
+        if has_tried_none {
             // All servers have failed recently, so try each once anyway. `order` may begin with an
             // extra entry for the preferred server, but its end lists every server once.
             let all_servers = order[order.len() - self.endpoints.len()..].iter().copied();
-            response = self
+            final_response = self
                 .first_response(all_servers.map(force), call, &mut failures)
                 .await;
         }
 
         // Retry the servers that have refused the connection or responded with 503.
         for _ in 1..retry::ATTEMPTS_MAX {
-            if response.is_some() || failures.refused.is_empty() {
+            if final_response.is_some() || failures.refused.is_empty() {
                 break;
             }
             (self.pause)(retry::delay()).await;
             let refused = std::mem::take(&mut failures.refused).into_iter();
-            response = self
+            final_response = self
                 .first_response(refused.map(force), call, &mut failures)
                 .await;
         }
 
         // If no server has responded, give those that were slow to connect the full timeout.
-        let has_response = response.is_some() || failures.has_error_response();
-        if !has_response && !failures.slow.is_empty() && self.allow_slow_connections() {
+        let has_any_response = final_response.is_some() || failures.has_error_response();
+        if !has_any_response && !failures.slow.is_empty() && self.allow_slow_connections() {
             let slow = std::mem::take(&mut failures.slow).into_iter();
-            response = self
+            final_response = self
                 .first_response(slow.map(force), call, &mut failures)
                 .await;
         }
 
-        let result = response
+        let result = final_response
             .map(Ok)
             .or(failures.most_informative)
             .unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())));
@@ -180,8 +186,8 @@ impl Client {
     ) -> Result<T, ClientError> {
         let endpoint = match self.endpoints.as_slice() {
             [endpoint] => endpoint.clone(),
-            // Skip the servers that are not ready, with a request that can be repeated. A denial
-            // also selects a server.
+            // Pick a server with `GET /v1/ready`, which can fail over safely. A server that denies
+            // this request is still usable.
             _ => {
                 self.send(&Call::new(Method::GET, routes::READY))
                     .await?
@@ -195,6 +201,7 @@ impl Client {
                 break;
             }
             (self.pause)(retry::delay()).await;
+            // There is no failover from here on, so bypass `attempt` and its short timeouts.
             result = self.transport.send(&endpoint, call).await;
         }
 

@@ -32,8 +32,8 @@ pub struct SavedSnapshot {
     pub bytes: u64,
     /// Summary of the contents, or `None` if the server could not provide one.
     pub summary: Option<SnapshotSummary>,
-    /// Set if the snapshot came from a single server's local data, and may therefore lack recent
-    /// changes.
+    /// Set if the new snapshot is stale: it came from a single server's local data, and may
+    /// therefore lack recent changes.
     pub old: Option<StaleSnapshot>,
     /// Set if the earlier snapshot at the same path was renamed instead of replaced.
     pub kept: Option<KeptSnapshot>,
@@ -114,13 +114,17 @@ impl Client {
     ) -> Result<SavedSnapshot, ClientError> {
         let file_error = |operation| move |source| ClientError::file(operation, path, source);
         let target = replaceable_target(path).map_err(file_error("open"))?;
+
+        // Fail before the download if the file would disappear with the container, because no
+        // volume is mounted on its directory.
         image_volume::check_mounted(target.parent().unwrap_or(&target))
             .map_err(file_error("open"))?;
+        // Also fail early if the file to replace is not a snapshot.
         if !force {
             existing_snapshot_head(&target)?;
         }
 
-        let (response, old) = self.request_snapshot_with_fallback().await?;
+        let (response, stale) = self.request_snapshot_with_fallback().await?;
         let mut file =
             OutputFile::create(&target, PRIVATE, IfExists::Replace).map_err(file_error("open"))?;
         let write = async |chunk: &[u8]| file.write_all(chunk).map_err(file_error("write"));
@@ -129,7 +133,7 @@ impl Client {
         let info = self.inspect(head).await;
         let new = NewSnapshot {
             info: info.as_ref(),
-            stale: old.as_ref(),
+            stale: stale.as_ref(),
         };
         let kept = if force {
             file.finish().map(|()| None).map_err(file_error("write"))?
@@ -140,7 +144,7 @@ impl Client {
         Ok(SavedSnapshot {
             bytes,
             summary: info.and_then(|info| info.summary),
-            old,
+            old: stale,
             kept,
         })
     }
@@ -173,13 +177,13 @@ impl Client {
         &self,
         write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,
     ) -> Result<SavedSnapshot, ClientError> {
-        let (response, old) = self.request_snapshot_with_fallback().await?;
+        let (response, stale) = self.request_snapshot_with_fallback().await?;
         let (bytes, head) = download(self, response, write).await?;
         let summary = self.inspect(head).await.and_then(|info| info.summary);
         Ok(SavedSnapshot {
             bytes,
             summary,
-            old,
+            old: stale,
             kept: None,
         })
     }
@@ -200,11 +204,11 @@ impl Client {
         match self.request_snapshot(routes::CLUSTER_SNAPSHOT_ALONE).await {
             Ok(response) => {
                 let complete_until = response.last_modified();
-                let old = StaleSnapshot {
+                let stale = StaleSnapshot {
                     reason,
                     complete_until,
                 };
-                Ok((response, Some(old)))
+                Ok((response, Some(stale)))
             }
             // Report the first error, which is more informative. An old server may not even support
             // the fallback.

@@ -82,7 +82,7 @@ async fn calls_are_sent_as_the_official_client_sends_them() {
     client.ready().await.expect("ready");
     client.create_key("my-key").await.expect("create");
     client
-        .import_key("k", b"a", "AES256", false)
+        .import_key("k", b"a", "AES256", /* allow_dots */ false)
         .await
         .expect("import");
     client
@@ -488,6 +488,7 @@ async fn a_server_without_key_versions_is_named_as_too_old() {
 #[tokio::test]
 async fn a_4xx_response_causes_no_failover() {
     let first = Server::start(|_, _| refusal(404, error::KEY_NOT_FOUND)).await;
+    // 501 is treated like a 4xx status, so neither server causes a failover.
     let second = Server::start(|_, _| refusal(501, "not implemented")).await;
     let (client, _) = client(&[&first, &second]);
     client.ready().await.expect_err("refused");
@@ -667,7 +668,9 @@ async fn a_refused_log_is_an_error() {
 
 #[tokio::test]
 async fn the_client_certificate_is_presented_regardless_of_the_requested_cas() {
+    // The test server requests certificates of a CA that has signed none of the clients'.
     let server = Server::start(|_, _| json(200, "")).await;
+    // Each of two clients must present the certificate of its own key.
     for _ in 0..2 {
         let key = ApiKey::generate().expect("a key");
         let identity = key.identity();
@@ -831,7 +834,8 @@ async fn retry_delays_have_jitter() {
     assert!(times.iter().any(|time| *time != times[0]));
 }
 
-/// A slow response invokes the callback once. In this test, the callback also ends the retry pause.
+/// The server first responds with 503. The client's retry pause then blocks until the callback for
+/// slow responses has run, which makes the whole call slow.
 #[tokio::test]
 async fn a_slow_response_is_reported_once() {
     let server = Server::start(|number, _| match number {
@@ -839,6 +843,8 @@ async fn a_slow_response_is_reported_once() {
         _ => json(200, "{}"),
     })
     .await;
+
+    // Each call of the callback adds a permit, and the pause takes one.
     let notices = Arc::new(tokio::sync::Semaphore::new(0));
     let pause_notices = Arc::clone(&notices);
     let pause: RetrySleep = Arc::new(move |_| {
@@ -854,7 +860,9 @@ async fn a_slow_response_is_reported_once() {
         assert_eq!(address, expected);
         callback_notices.add_permits(1);
     });
+
     client.ready().await.expect("ready in the end");
+    // A second call of the callback would have left a permit.
     assert_eq!(notices.available_permits(), 0);
 }
 

@@ -1,4 +1,6 @@
 //! Tests of the cluster calls: their requests, retries, choice of server and file handling.
+//!
+//! With `force`, `save_snapshot` replaces an existing file even if that is not a snapshot.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -69,10 +71,22 @@ async fn calls_are_sent_as_documented() {
         learner: false,
     };
     client.join_member(&request).await.expect("join");
-    client.promote_member("n4", false).await.expect("promote");
-    client.remove_member("a/b", true).await.expect("remove");
-    client.leave_cluster(false).await.expect("leave");
-    let rotation = client.rotate_root_key(false).await.expect("rotate");
+    client
+        .promote_member("n4", /* force */ false)
+        .await
+        .expect("promote");
+    client
+        .remove_member("a/b", /* force */ true)
+        .await
+        .expect("remove");
+    client
+        .leave_cluster(/* force */ false)
+        .await
+        .expect("leave");
+    let rotation = client
+        .rotate_root_key(/* allow_former */ false)
+        .await
+        .expect("rotate");
     assert_eq!((rotation.epoch, rotation.resealed), (2, 9));
 
     assert_eq!(
@@ -96,7 +110,10 @@ async fn calls_are_sent_as_documented() {
         "{\"name\":\"n4\",\"address\":\"h:7374\",\"learner\":false}\n"
     );
 
-    let error = client.remove_member("..", false).await.expect_err("dots");
+    let error = client
+        .remove_member("..", /* force */ false)
+        .await
+        .expect_err("dots");
     assert!(error.is_api(
         400,
         "member name '..' is empty, too long or contains invalid characters"
@@ -110,15 +127,23 @@ async fn non_idempotent_requests_are_not_retried() {
         _ => Vec::new(), // Close the connection without a response.
     })
     .await;
-    let (client, pauses) = client(&[&server]);
-    let error = client.leave_cluster(false).await.expect_err("503");
+    let (client, retry_pauses) = client(&[&server]);
+    let error = client
+        .leave_cluster(/* force */ false)
+        .await
+        .expect_err("503");
     assert!(error.is_api(503, "no leader"));
-    let error = client.rotate_root_key(false).await.expect_err("broken");
+    let error = client
+        .rotate_root_key(/* allow_former */ false)
+        .await
+        .expect_err("broken");
     assert!(error.is_connection());
     assert_eq!(server.request_lines().len(), 2);
-    assert_eq!(pauses.load(Ordering::Relaxed), 0);
+    assert_eq!(retry_pauses.load(Ordering::Relaxed), 0);
+
+    // In contrast, a promotion is idempotent, and is therefore retried.
     client
-        .promote_member("n4", false)
+        .promote_member("n4", /* force */ false)
         .await
         .expect_err("broken");
     assert_eq!(
@@ -134,7 +159,7 @@ async fn leave_is_rejected_if_several_servers_are_configured() {
     let second = Server::start(respond_with_success).await;
     let (client, _) = client(&[&first, &second]);
     let error = client
-        .leave_cluster(false)
+        .leave_cluster(/* force */ false)
         .await
         .expect_err("several servers");
     assert_eq!(
@@ -152,7 +177,10 @@ async fn a_root_key_rotation_is_sent_to_a_responsive_server() {
     let down = Server::start(|_, _| refusal(500, "broken")).await;
     let up = Server::start(respond_with_success).await;
     let (client, _) = client(&[&down, &up]);
-    client.rotate_root_key(true).await.expect("rotate");
+    client
+        .rotate_root_key(/* allow_former */ true)
+        .await
+        .expect("rotate");
     let is_rotation = |line: &String| line.contains("root-key/rotate");
     assert!(!down.request_lines().iter().any(is_rotation));
     assert_eq!(
@@ -172,7 +200,7 @@ async fn a_snapshot_file_is_readable_only_by_its_owner() {
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changed");
     assert_eq!(
         client
-            .save_snapshot(&path, false)
+            .save_snapshot(&path, /* force */ false)
             .await
             .expect("saved")
             .bytes,
@@ -206,7 +234,7 @@ async fn a_failed_snapshot_download_keeps_the_existing_file() {
     let mut problems = Vec::new();
     for _ in 0..4 {
         let error = client
-            .save_snapshot(&path, true)
+            .save_snapshot(&path, /* force */ true)
             .await
             .expect_err("no snapshot");
         problems.push(error.to_string());
@@ -237,7 +265,10 @@ async fn a_snapshot_replaces_only_regular_files() {
         (dir.0.path().to_owned(), "not a regular file"),
         (dir.file("no/backup"), "no such file or directory"),
     ] {
-        let error = client.save_snapshot(&path, false).await.expect_err(problem);
+        let error = client
+            .save_snapshot(&path, /* force */ false)
+            .await
+            .expect_err(problem);
         let expected = format!("open {}: {problem}", path.display());
         assert_eq!(error.to_string(), expected);
     }
@@ -287,7 +318,7 @@ async fn a_restore_sends_all_requests_to_the_same_server() {
         _ => respond_with_success(count, request),
     })
     .await;
-    let (client, pauses) = client(&[&down, &up]);
+    let (client, retry_pauses) = client(&[&down, &up]);
     let dir = TestDir::new();
     let path = dir.file("backup");
     std::fs::write(&path, "sealed").expect("written");
@@ -295,7 +326,7 @@ async fn a_restore_sends_all_requests_to_the_same_server() {
     assert!(error.is_api(503, "no quorum"));
     assert!(down.request_lines().len() <= 1);
     assert_eq!(up.request_lines().len(), 4);
-    assert_eq!(pauses.load(Ordering::Relaxed), 1);
+    assert_eq!(retry_pauses.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
