@@ -124,7 +124,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         certificates,
         folders,
         oldest_audit_record,
-        is_certificate_announced,
+        needs_early_expiry_notice,
     } = resource_facts(api);
 
     NodeReport {
@@ -138,7 +138,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         not_ready: not_ready_reasons(api),
         entered_key_shares: api.seal_status().map(|sealed| sealed.entered_shares()),
         certificate_expires: api.metrics.certificate_expiry(),
-        is_certificate_announced,
+        is_certificate_announced: needs_early_expiry_notice,
         memory: process.map_or_else(Usage::default, |process| Usage {
             used: process.heap_bytes,
             limit: memory::limit(),
@@ -184,8 +184,10 @@ fn login_problems(api: &Api) -> Vec<String> {
         .issuer_problems()
         .collect::<Vec<_>>();
 
-    // A node whose startup is blocked doesn't know the policies of its cluster.
-    if api.policies.is_some() {
+    // `api.policies` is the handle for the cluster's policies. Only a node that has finished its
+    // startup has it, and can tell which policies are missing.
+    let knows_cluster_policies = api.policies.is_some();
+    if knows_cluster_policies {
         let policies = api.authorizer.policies();
         problems.extend(
             policies
@@ -199,9 +201,13 @@ fn login_problems(api: &Api) -> Vec<String> {
 }
 
 fn has_external_keystore(api: &Api) -> bool {
-    api.cluster
-        .as_ref()
-        .map_or(!api.is_clustered(), ClusterAdmin::uses_external_keystore)
+    match &api.cluster {
+        Some(cluster) => cluster.uses_external_keystore(),
+        // This cluster node has not started its cluster yet, and has no keystore to report.
+        None if api.is_clustered() => false,
+        // This is a standalone server.
+        None => true,
+    }
 }
 
 /// Returns each phase that keeps this node from being ready, with its details if there are any.

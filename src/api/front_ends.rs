@@ -12,8 +12,10 @@ use crate::route_list::ListedRoute;
 use crate::{aws, kes, transit};
 
 impl Api {
-    /// Responds to a request. The body is only read if the request is authorized or the body
-    /// decides whether or how it is denied. The caller must drain an unread body.
+    /// Responds to a request.
+    ///
+    /// The body of a denied request is not read, unless it is needed to authorize the request or
+    /// to choose the error. The caller must drain an unread body.
     pub async fn respond(
         &self,
         head: &RequestHead<'_>,
@@ -21,8 +23,9 @@ impl Api {
         body: &mut impl BodyReceiver,
     ) -> Reply {
         // Key requests are the most frequent, so they skip loading the settings of the other APIs.
-        // The futures of those APIs are boxed to keep this future small.
+        // An oversized path or method also goes to the KES API, which rejects it for all APIs.
         if !head.path.starts_with(routes::KEY_PREFIX) && !kes::is_oversized(head) {
+            // The futures of the other APIs are boxed to keep this future small.
             if let Some(found) = transit::find(self, head) {
                 if !client.port.transit {
                     return transit::wrong_port(self);

@@ -57,7 +57,8 @@ pub(crate) async fn respond(
         return error_reply(&ApiError::WrongPort);
     }
 
-    // On a route that needs no authentication, an unidentified client continues anonymously.
+    // A route is open if it is always public, or if the configuration turns its authentication
+    // off. On such a route, an unidentified client continues anonymously.
     let is_anonymous = client.peer_error.is_some() && api.routes.load().settings(index).is_open();
     let (peer, peer_error) = if is_anonymous {
         (client.peer_or_anonymous(), None)
@@ -77,7 +78,10 @@ pub(crate) async fn respond(
         };
 
     if let Some(error) = peer_error {
-        if is_method_allowed && request.settings.access != Access::Public {
+        // The request never reaches authorization, which would give it an audit record, so arrange
+        // for the record here. Wrong methods and public routes are never recorded.
+        let needs_audit_record = is_method_allowed && request.settings.access != Access::Public;
+        if needs_audit_record {
             api.guard().mark_unidentified(&mut request.common);
         }
         return refuse(api, operation, &request, error);
@@ -177,9 +181,10 @@ async fn check_dotted_name(
 ) -> Result<(), ApiError> {
     let is_creation = operation == keswick_keys::Operation::Create;
     match dotted_names::check(api, request, operation).await {
-        // A sidecar, which forwards requests to a cluster, looks the key up with its client's
-        // rights. If even that is denied, the client can't use an existing key either. MinIO would
-        // start without its key after the usual denial, but exits after `CreateDenied`.
+        // Return `CreateDenied`, so that a MinIO that creates its key at startup exits. After the
+        // usual denial, it would start without a usable key. This error occurs on a sidecar, which
+        // forwards the lookup to a cluster with its client's rights: a client that may not even
+        // look the key up can't use it either.
         Err(error) if is_creation && error.is_forwarded_denial() => Err(ApiError::CreateDenied),
         result => result.map_err(ApiError::from),
     }

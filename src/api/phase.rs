@@ -24,14 +24,16 @@ pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
 
     if let Some(cluster) = &api.cluster {
         let started_at = Instant::now();
-        // If keys are stored in the cluster, use the cluster's readiness instead of probing the
-        // keystore.
+        // If the cluster stores the keys, its phase is the result.
         match cluster.phase().await {
             Some(Phase::Ready) => {
+                // The gateway, through which all keystore calls go, may still consider the cluster
+                // offline after an outage. Make it check again in the background.
                 api.gateway.probe_if_offline();
                 return (Phase::Ready, Some(Ok(started_at.elapsed())));
             }
             Some(phase) => return (phase, None),
+            // The keys are in an external keystore or are being migrated, so probe the keystore.
             None => {}
         }
     }

@@ -20,8 +20,8 @@ pub struct Resources {
     pub verifies_clients: bool,
 }
 
-/// A folder whose disk should have a tenth of its space free, but at least `free_bytes_min`, and
-/// no more than `free_bytes_enough`.
+/// A folder that gets a warning if the free space on its disk falls below a threshold. The
+/// threshold is a tenth of the disk, clamped to `free_bytes_min..=free_bytes_enough`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Folder {
     /// One of the kinds of [`FolderFacts`].
@@ -42,9 +42,9 @@ pub struct Folder {
 pub struct ResourceFacts {
     /// The certificate files.
     pub certificates: Vec<CertificateFacts>,
-    /// Whether an early notice of the expiry of the server's own certificate is due: it has a
-    /// lifetime of at least two years, and expires within 90 days.
-    pub is_certificate_announced: bool,
+    /// Whether the server's own certificate has a lifetime of at least two years, and expires
+    /// within 90 days.
+    pub needs_early_expiry_notice: bool,
     /// The folders that exist or don't respond.
     pub folders: Vec<FolderFacts>,
     /// Time of the audit log's oldest record, if it is known.
@@ -96,7 +96,7 @@ impl Resources {
 
         ResourceFacts {
             certificates,
-            is_certificate_announced: self.is_certificate_announced(now),
+            needs_early_expiry_notice: self.needs_early_expiry_notice(now),
             ..ResourceFacts::default()
         }
     }
@@ -128,7 +128,7 @@ impl Resources {
 
     /// Returns whether the server's own certificate lasts for years, and has at most 90 days left
     /// at the Unix time `now`. Blocks.
-    fn is_certificate_announced(&self, now: i64) -> bool {
+    fn needs_early_expiry_notice(&self, now: i64) -> bool {
         self.certificates
             .iter()
             .find(|(setting, _)| setting == "tls.cert")
@@ -138,8 +138,8 @@ impl Resources {
 }
 
 impl ResourceFacts {
-    /// Returns a warning for each certificate that is due, and each folder that is short of space
-    /// or not responding.
+    /// Returns a warning for each certificate that should be replaced now, and each folder that is
+    /// short of space or not responding.
     pub fn warnings(&self, now: i64) -> Vec<String> {
         self.certificates
             .iter()
@@ -155,7 +155,9 @@ pub fn certificate_facts(kind: &str, source: &str, expiry: Expiry, now: i64) -> 
     CertificateFacts {
         kind: kind.to_owned(),
         source: source.to_owned(),
+        // "Due" means that the certificate should be replaced now.
         is_due: expiry.is_due(now),
+        // "Announced" means that a long-lived certificate needs an early notice of its expiry.
         is_announced: expiry.is_announced(now),
         expires: expiry.at,
         subject: expiry.subject,

@@ -227,7 +227,7 @@ fn status_and_body(reply: Reply) -> (u16, String) {
 }
 
 impl BodyReceiver for Bytes {
-    async fn receive(&mut self, _keep: usize, _timeout: std::time::Duration) -> Body {
+    async fn receive(&mut self, _limit: usize, _timeout: std::time::Duration) -> Body {
         Body::Complete(std::mem::take(self))
     }
 

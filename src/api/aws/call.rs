@@ -55,9 +55,9 @@ pub(super) enum Target {
     KeyId(String),
 }
 
-/// Prefix for the placeholder that `new_name` returns if the random number generator fails. The
-/// placeholder is deliberately not a valid key name.
-pub(super) const NEW_KEY: &str = "aws-kms-new";
+/// Name that makes `CreateKey` fail if no random name can be generated. It is invalid, because a
+/// key name must not end with a hyphen.
+const INVALID_NAME: &str = "aws-kms-new-";
 
 /// The supported operations, with their names. The most frequent ones come first.
 pub(super) const OPERATIONS: [(&str, AwsOperation); 32] = [
@@ -108,7 +108,8 @@ impl AwsOperation {
             .map(|(_, operation)| *operation)
     }
 
-    /// Returns the variant of this operation that the fields of `request` select.
+    /// Turns `ListAliases` into `ListAliasesOfKey` if `request` names a key. Returns all other
+    /// operations unchanged.
     pub(super) fn for_request(self, request: &AwsRequest) -> Self {
         match self {
             Self::ListAliases if request.key_id.is_some() => Self::ListAliasesOfKey,
@@ -162,13 +163,18 @@ impl AwsOperation {
     pub(super) fn target(self, request: AwsRequest) -> Target {
         let id = match self {
             Self::ListKeys | Self::ListAliases => {
-                // Stored aliases are listed before all keys.
-                let key = request
+                // A listing of aliases has the stored aliases first, and then the keys. While the
+                // marker is still a stored alias, the keys are therefore listed from the beginning.
+                let first_key = request
                     .marker
                     .filter(|marker| !marker.starts_with(ALIAS_PREFIX));
-                // The pattern `*~KEY` lists all keys, and continues at `KEY`.
-                return Target::Name(key.map_or_else(|| "*".to_owned(), |key| format!("*~{key}")));
+                return Target::Name(match first_key {
+                    // This pattern lists all keys from `key` on.
+                    Some(key) => format!("*~{key}"),
+                    None => "*".to_owned(),
+                });
             }
+            // This operation uses no key, so its path ends without a name.
             Self::GenerateRandom => return Target::Name(String::new()),
             Self::CreateKey => return Target::Name(new_name()),
             Self::Decrypt | Self::ReEncrypt => match blob::parse(&request.ciphertext_blob) {
@@ -187,8 +193,7 @@ impl AwsOperation {
 fn new_name() -> String {
     match keswick_crypto::random::array::<16>() {
         Ok(random) => format!("{:032x}", u128::from_be_bytes(random)),
-        // This name is invalid, so the request fails.
-        Err(_) => format!("{NEW_KEY}-"),
+        Err(_) => INVALID_NAME.to_owned(),
     }
 }
 

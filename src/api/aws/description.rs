@@ -37,6 +37,29 @@ const STORED_ALIASES_PAGE_MAX: usize = 1000;
 /// Name of the only key policy, as in AWS.
 const POLICY_NAME: &str = "default";
 
+/// Where a page of aliases begins.
+#[derive(Clone, Copy)]
+enum PageStart<'a> {
+    /// At the first stored alias whose name is not less than this one.
+    StoredAlias(&'a str),
+    /// At an implicit alias, and therefore after all stored aliases.
+    ImplicitAlias,
+}
+
+impl<'a> PageStart<'a> {
+    fn of(body: &'a AwsRequest) -> Self {
+        let Some(marker) = body.marker.as_deref() else {
+            // This is the first page. No name is less than the empty one.
+            return Self::StoredAlias("");
+        };
+
+        match marker.strip_prefix(ALIAS_PREFIX) {
+            Some(name) => Self::StoredAlias(name),
+            None => Self::ImplicitAlias,
+        }
+    }
+}
+
 /// Handles the operations that read a property of one key.
 pub(super) async fn describe(
     api: &Api,
@@ -169,13 +192,16 @@ async fn list_aliases_of_key(
     body: &AwsRequest,
     scope: ArnScope<'_>,
 ) -> Result<Reply, ApiError> {
-    let start = first_stored_alias(body);
+    let start = PageStart::of(body);
 
     // Pair each alias with the marker of a page that would begin with it.
     let stored = key
         .aliases
         .iter()
-        .filter(|name| start.is_some_and(|start| name.as_str() >= start))
+        .filter(|name| match start {
+            PageStart::StoredAlias(first) => name.as_str() >= first,
+            PageStart::ImplicitAlias => false,
+        })
         .map(|name| {
             let marker = format!("{ALIAS_PREFIX}{name}");
             (marker, alias(name, Some(&key.name), scope))
@@ -230,7 +256,7 @@ pub(super) async fn list_aliases(
     let mut items = Vec::new();
     let scope = ArnScope::of(None, routes.aws_settings());
 
-    if let Some(start) = first_stored_alias(body) {
+    if let PageStart::StoredAlias(start) = PageStart::of(body) {
         let limit = page_size(body).min(STORED_ALIASES_PAGE_MAX);
         // Request one alias more than fits, which becomes the marker of the next page.
         let stored = api
@@ -243,10 +269,9 @@ pub(super) async fn list_aliases(
                 return Ok(page("Aliases", items, Some(next_marker)));
             }
 
-            // If the alias's key is removed and another key has its name, don't name that other
-            // key.
-            let key = (!target.is_replaced).then_some(target.name.as_str());
-            items.push(alias(&name, key, scope));
+            // Omit the target if it was removed and its name now belongs to a different key.
+            let target_key_id = (!target.is_replaced).then_some(target.name.as_str());
+            items.push(alias(&name, target_key_id, scope));
         }
     }
 
@@ -261,20 +286,14 @@ pub(super) async fn list_aliases(
     listing_reply(items.len(), move || page("Aliases", items, next)).await
 }
 
-/// Returns the name at which a page of stored aliases begins, or `None` if the marker is a key name
-/// and therefore past all stored aliases.
-fn first_stored_alias(body: &AwsRequest) -> Option<&str> {
-    match body.marker.as_deref() {
-        Some(marker) => marker.strip_prefix(ALIAS_PREFIX),
-        None => Some(""),
-    }
-}
-
 fn page_size(body: &AwsRequest) -> usize {
     body.limit.unwrap_or(LIST_PAGE).max(1)
 }
 
 /// Returns at most `limit` key names, and the name that follows them, if any.
+///
+/// The listing begins at the request's marker, which [`AwsOperation::target`] has put into the
+/// pattern that `permission` was granted for.
 async fn key_names(
     api: &Api,
     permission: Permission<'_, List>,
@@ -306,12 +325,12 @@ async fn implicit_alias(
     Ok(stored.is_none().then(|| alias(name, Some(name), scope)))
 }
 
-/// Describes the alias `name`. `key` is `None` if no key ID refers to the key of the alias.
-fn alias(name: &str, key: Option<&str>, scope: ArnScope<'_>) -> Value {
+/// Describes the alias `name`. The field `TargetKeyId` is omitted if `target_key_id` is `None`.
+fn alias(name: &str, target_key_id: Option<&str>, scope: ArnScope<'_>) -> Value {
     let mut alias =
         json!({ "AliasName": format!("{ALIAS_PREFIX}{name}"), "AliasArn": scope.alias(name) });
-    if let Some(key) = key {
-        alias["TargetKeyId"] = key.into();
+    if let Some(key_id) = target_key_id {
+        alias["TargetKeyId"] = key_id.into();
     }
     alias
 }

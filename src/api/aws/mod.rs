@@ -52,6 +52,14 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// The header that names the operation.
 const TARGET_HEADER: &str = "x-amz-target";
 
+/// A request whose body has been read.
+struct ParsedRequest {
+    aws_operation: AwsOperation,
+    target: Target,
+    /// The raw body, which the signature covers.
+    bytes: Bytes,
+}
+
 /// Why the signature of a request has identified no client.
 enum SignatureFailure {
     /// The client has failed to authenticate.
@@ -73,11 +81,11 @@ pub(crate) fn is_aws_request(api: &Api, head: &RequestHead<'_>) -> bool {
 
 /// Describes all operations of the AWS KMS API.
 pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
-    OPERATIONS.iter().map(|(name, call)| ListedRoute {
+    OPERATIONS.iter().map(|(name, aws_operation)| ListedRoute {
         front_end: FrontEnd::Aws,
         method: "POST",
         target: (*name).to_owned(),
-        policy_path: call.policy_path(),
+        policy_path: aws_operation.policy_path(),
         access: Access::Authorized,
     })
 }
@@ -95,29 +103,115 @@ pub(crate) async fn respond(
     client: &Client<'_>,
     receiver: &mut impl BodyReceiver,
 ) -> Reply {
-    let call = head
-        .headers
-        .text(TARGET_HEADER)
-        .and_then(AwsOperation::from_target);
-    let limit = call.map_or(BODY_BYTES_MAX, body_limit);
-    let body = receiver.receive(limit, REQUEST_BODY_TIMEOUT).await;
-    let Some(call) = call else {
+    let ParsedRequest {
+        aws_operation,
+        target,
+        bytes,
+    } = match receive_request(head, receiver).await {
+        Ok(parsed) => parsed,
+        Err(reply) => return reply,
+    };
+
+    // A failure to authenticate is reported below, once the request can get an audit record.
+    let signer = authenticate_client(api, head, client, &bytes).await;
+    let peer = signing_peer(client, &signer);
+
+    // An operation without a key shares the limits and metrics of a route that needs no keystore.
+    let kes_operation = aws_operation
+        .key_operation()
+        .map_or(Operation::DescribeSelf, Operation::Key);
+    let Some(route_index) = index_of(kes_operation) else {
         return error::unknown_operation();
     };
 
-    let bytes = match complete_body(head, body) {
-        Ok(bytes) => bytes,
-        Err(error) => return call.error_reply(&error),
-    };
-    let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
-        return call.error_reply(&ApiError::InvalidBody);
-    };
-    let call = call.for_request(&fields);
-    let target = call.target(fields);
+    let (path, alias_error) = kes_path(api, &peer, aws_operation, &target).await;
+    let mut request = RoutedRequest::new(api, head, &peer, route_index, Cow::Owned(path));
+    if aws_operation.key_operation().is_none() {
+        // Unlike the route that it shares, this operation needs a policy.
+        request.settings.access = Access::Authorized;
+    }
 
-    // Identify the client. A failure is reported below, once the request can get an audit record.
-    let signer = authenticate_client(api, head, client, &bytes).await;
-    let identity = match &signer {
+    match signer {
+        Err(SignatureFailure::SecretsUnavailable(error)) => {
+            return refuse_without_secrets(api, aws_operation, &mut request, error);
+        }
+        Ok((_, SecretAge::Old)) => {
+            request.common.add_detail("aws_secret", Detail::text("old"));
+        }
+        // `dispatch` refuses a client whose signature was rejected.
+        Ok((_, SecretAge::Current)) | Err(SignatureFailure::Rejected(_)) => {}
+    }
+    if aws_operation == AwsOperation::CreateKey {
+        // The new key has a random name, so only a wildcard rule can allow the request.
+        request.common.rule_to_suggest = Some("/v1/key/create/*");
+    }
+
+    if let Some(error) = alias_error {
+        return refuse_without_key(api, aws_operation, &mut request, &target, error);
+    }
+    // No policy can allow a request without a key. Tell a known client that its ciphertext is
+    // invalid, instead of denying access.
+    let is_known = |identity| api.authorizer.is_known_identity(identity);
+    if has_foreign_ciphertext(aws_operation, &request) && peer.identity.as_ref().is_ok_and(is_known)
+    {
+        return refuse_without_key(
+            api,
+            aws_operation,
+            &mut request,
+            &target,
+            KeyError::NotAuthentic,
+        );
+    }
+
+    dispatch(
+        api,
+        aws_operation,
+        &mut request,
+        &mut ReceivedBody {
+            body: Body::Complete(bytes),
+            receiver,
+        },
+    )
+    .await
+}
+
+/// Reads and parses the body of a request. Returns the error response if the operation is unknown
+/// or the body is invalid.
+async fn receive_request(
+    head: &RequestHead<'_>,
+    receiver: &mut impl BodyReceiver,
+) -> Result<ParsedRequest, Reply> {
+    let named_operation = head
+        .headers
+        .text(TARGET_HEADER)
+        .and_then(AwsOperation::from_target);
+    let limit = named_operation.map_or(BODY_BYTES_MAX, body_limit);
+    let body = receiver.receive(limit, REQUEST_BODY_TIMEOUT).await;
+    let Some(named_operation) = named_operation else {
+        return Err(error::unknown_operation());
+    };
+
+    let bytes = complete_body(head, body).map_err(|error| named_operation.error_reply(&error))?;
+    let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
+        return Err(named_operation.error_reply(&ApiError::InvalidBody));
+    };
+
+    // `ListAliases` counts as a separate operation if the body names a key.
+    let aws_operation = named_operation.for_request(&fields);
+    Ok(ParsedRequest {
+        aws_operation,
+        target: aws_operation.target(fields),
+        bytes,
+    })
+}
+
+/// Returns the peer with the identity of `signer`, and remembers a valid identity for the
+/// connection of `client`.
+fn signing_peer(
+    client: &Client<'_>,
+    signer: &Result<(Identity, SecretAge), SignatureFailure>,
+) -> Peer {
+    let identity = match signer {
         Ok((identity, _)) => {
             client.last_token.record_signer(identity);
             Ok(identity.clone())
@@ -126,61 +220,10 @@ pub(crate) async fn respond(
         // An unverified signature identifies no client either.
         Err(SignatureFailure::SecretsUnavailable(_)) => Err(AuthenticationError::InvalidSignature),
     };
-    let peer = Peer {
+    Peer {
         ip: client.peer.ip,
         identity,
-    };
-
-    // An operation without a key shares the limits and metrics of a route that needs no keystore.
-    let operation = call
-        .key_operation()
-        .map_or(Operation::DescribeSelf, Operation::Key);
-    let Some(index) = index_of(operation) else {
-        return error::unknown_operation();
-    };
-
-    let (path, alias_error) = kes_path(api, &peer, call, &target).await;
-    let mut request = RoutedRequest::new(api, head, &peer, index, Cow::Owned(path));
-    if call.key_operation().is_none() {
-        // Unlike the route that it shares, this operation needs a policy.
-        request.settings.access = Access::Authorized;
     }
-
-    match signer {
-        Err(SignatureFailure::SecretsUnavailable(error)) => {
-            return refuse_without_secrets(api, call, &mut request, error);
-        }
-        Ok((_, SecretAge::Old)) => {
-            request.common.add_detail("aws_secret", Detail::text("old"));
-        }
-        // `dispatch` refuses a client whose signature was rejected.
-        Ok((_, SecretAge::Current)) | Err(SignatureFailure::Rejected(_)) => {}
-    }
-    if call == AwsOperation::CreateKey {
-        // The new key has a random name, so only a wildcard rule can allow the request.
-        request.common.rule_to_suggest = Some("/v1/key/create/*");
-    }
-
-    if let Some(error) = alias_error {
-        return refuse_without_key(api, call, &mut request, &target, error);
-    }
-    // No policy can allow a request without a key. Tell a known client that its ciphertext is
-    // invalid, instead of denying access.
-    let is_known = |identity| api.authorizer.is_known_identity(identity);
-    if has_foreign_ciphertext(call, &request) && peer.identity.as_ref().is_ok_and(is_known) {
-        return refuse_without_key(api, call, &mut request, &target, KeyError::NotAuthentic);
-    }
-
-    dispatch(
-        api,
-        call,
-        &mut request,
-        &mut ReceivedBody {
-            body: Body::Complete(bytes),
-            receiver,
-        },
-    )
-    .await
 }
 
 /// Returns the bytes of `body`, or the error for a body that has not arrived completely.
@@ -196,29 +239,32 @@ fn complete_body(head: &RequestHead<'_>, body: Body) -> Result<Bytes, ApiError> 
 
 /// Returns whether `request` decrypts a ciphertext that names no key, such as a ciphertext of
 /// another service.
-fn has_foreign_ciphertext(call: AwsOperation, request: &RoutedRequest<'_>) -> bool {
+fn has_foreign_ciphertext(aws_operation: AwsOperation, request: &RoutedRequest<'_>) -> bool {
     let key_name = request.resource();
-    matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt) && key_name.is_empty()
+    matches!(
+        aws_operation,
+        AwsOperation::Decrypt | AwsOperation::ReEncrypt
+    ) && key_name.is_empty()
 }
 
 /// Refuses a request whose signature can't be verified, because deriving the secrets has failed
 /// with `error`.
 fn refuse_without_secrets(
     api: &Api,
-    call: AwsOperation,
+    aws_operation: AwsOperation,
     request: &mut RoutedRequest<'_>,
     error: KeyError,
 ) -> Reply {
     let error = ApiError::NoClientsKey(error);
     api.guard().mark_unidentified(&mut request.common);
     log_failure(api, &request.common, &error);
-    refuse(api, call, request, &error)
+    refuse(api, aws_operation, request, &error)
 }
 
 /// Refuses a request whose `target` leads to no key because of `error`.
 fn refuse_without_key(
     api: &Api,
-    call: AwsOperation,
+    aws_operation: AwsOperation,
     request: &mut RoutedRequest<'_>,
     target: &Target,
     error: KeyError,
@@ -229,7 +275,7 @@ fn refuse_without_key(
         Err(refusal) => refusal.into(),
     };
     log_failure(api, &request.common, &error);
-    refuse(api, call, request, &error)
+    refuse(api, aws_operation, request, &error)
 }
 
 /// Returns the error for a request whose `target` leads to no key because of `error`.
@@ -247,7 +293,7 @@ fn unresolved_key_error(target: &Target, error: KeyError) -> ApiError {
 async fn kes_path(
     api: &Api,
     peer: &Peer,
-    call: AwsOperation,
+    aws_operation: AwsOperation,
     target: &Target,
 ) -> (String, Option<KeyError>) {
     let (name, error) = match (target, &peer.identity) {
@@ -255,14 +301,14 @@ async fn kes_path(
         // The request of an unauthenticated client is rejected anyway, so resolve no alias.
         (Target::KeyId(id), Err(_)) => (arn::key_name(id).into(), None),
         (Target::KeyId(id), Ok(client)) => {
-            match aliases::resolve_for(api, client, call, id).await {
+            match aliases::resolve_for(api, client, aws_operation, id).await {
                 Ok(name) => (name, None),
                 Err(error) => (arn::key_name(id).into(), Some(error)),
             }
         }
     };
 
-    ([call.policy_path(), &name].concat(), error)
+    ([aws_operation.policy_path(), &name].concat(), error)
 }
 
 /// Verifies the request signature, and returns the signer's identity and which of its secrets it
@@ -365,11 +411,13 @@ async fn derive_secret(
     ))
 }
 
-/// Returns the maximum body size of `operation`. A request that decrypts or verifies has space for
-/// the result of any accepted request that encrypts or signs.
+/// Returns the maximum body size of `operation`.
+///
+/// A client must be able to send back every ciphertext or signature that it has received, even if
+/// its JSON encoder escapes `+` and `/`. Such requests therefore have higher limits. The factors
+/// are rough upper bounds, and don't reflect which of these requests is larger.
 fn body_limit(operation: AwsOperation) -> usize {
     match operation {
-        // The request has a ciphertext and two encryption contexts.
         AwsOperation::ReEncrypt => 3 * BODY_BYTES_MAX,
         AwsOperation::Decrypt | AwsOperation::Verify => 4 * BODY_BYTES_MAX,
         _ => BODY_BYTES_MAX,

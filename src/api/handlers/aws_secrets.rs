@@ -107,6 +107,9 @@ async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
 
 /// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old
 /// secret that has expired gets the current secret.
+///
+/// The request comes from an admin, or from an edge server (a server that uses this one as its
+/// keystore), which needs the secret to verify the signature of `client`.
 pub(crate) async fn hmac_input(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -122,10 +125,10 @@ pub(crate) async fn hmac_input(
 
     // The request is for an old secret, and this server knows no valid one. Before falling back to
     // the current secret, check that this server has not missed a replacement. A wrong secret would
-    // make the requesting server reject a valid signature, and AWS clients don't retry after that.
+    // make an edge server reject a valid signature, and AWS clients don't retry after that.
     secrets.check_confirmed()?;
 
-    // The unsalted message is never used: only an old secret can lack a message.
+    // The fallback is unreachable, because the current secret always has a message.
     Ok(secrets
         .message_for(&client, SecretAge::Current)
         .unwrap_or_else(|| unsalted_message_for(client.as_str()).into_bytes()))

@@ -70,6 +70,7 @@ pub(crate) async fn rotate_root_key(
     })))
 }
 
+/// Raises the cluster's feature level, which enables features that older releases don't support.
 pub(crate) async fn raise_level(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let work = async move { Ok(cluster.raise_level().await?) };
@@ -105,8 +106,8 @@ pub(crate) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Re
 }
 
 pub(crate) async fn bootstrap(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
-    let name = "a new cluster".to_owned();
-    run_membership_change(api, request, "bootstrap", name, |cluster, _| {
+    let log_subject = "a new cluster".to_owned();
+    run_membership_change(api, request, "bootstrap", log_subject, |cluster, _| {
         Box::pin(cluster.bootstrap())
     })
     .await
@@ -154,6 +155,7 @@ pub(crate) async fn promote(
     .await
 }
 
+/// Puts a node with an empty data directory in the place of a member that has lost its disk.
 pub(crate) async fn replace(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = request.resource().to_owned();
     run_membership_change(api, request, "replace member", name, |cluster, name| {
@@ -185,17 +187,20 @@ pub(crate) async fn transfer_leadership(
     .await
 }
 
+/// Ends a takeover, in which one site has continued without the members of a lost site. The
+/// operator thereby declares that no more keys of the lost site will be merged.
 pub(crate) async fn end_takeover(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
-    let name = "the takeover".to_owned();
-    run_membership_change(api, request, "end", name, |cluster, _| {
+    let log_subject = "the takeover".to_owned();
+    run_membership_change(api, request, "end", log_subject, |cluster, _| {
         Box::pin(cluster.end_takeover())
     })
     .await
 }
 
+/// Makes the members erase deleted and expired keys from their disks.
 pub(crate) async fn erase(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let keystore = cluster(api)?.keystore();
     let change = async move {
@@ -208,6 +213,7 @@ pub(crate) async fn erase(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     run_recorded(api, request, change).await
 }
 
+/// Marks a key as essential, which lets nodes encrypt with it even without a quorum.
 pub(crate) async fn add_essential_key(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -218,6 +224,7 @@ pub(crate) async fn add_essential_key(
     run_recorded(api, request, change).await
 }
 
+/// Makes an essential key an ordinary one, with which nodes encrypt only if they have a quorum.
 pub(crate) async fn remove_essential_key(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -225,14 +232,16 @@ pub(crate) async fn remove_essential_key(
 ) -> Result<Reply, ApiError> {
     let keystore = cluster(api)?.keystore();
     let name = key_name(request)?;
-    let check = if is_forced(request, body) {
+    // As before the purge of a key, all members must confirm the change, unless it is forced.
+    let confirmation = if is_forced(request, body) {
         PurgePrecondition::Skipped
     } else {
         PurgePrecondition::Required
     };
 
-    let change =
-        async move { essential_key_reply(keystore.remove_essential_key(&name, check).await) };
+    let change = async move {
+        essential_key_reply(keystore.remove_essential_key(&name, confirmation).await)
+    };
     run_recorded(api, request, change).await
 }
 
@@ -268,9 +277,9 @@ pub(crate) async fn leave(
     request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
-    let name = "this node".to_owned();
+    let log_subject = "this node".to_owned();
     let force = is_forced(request, body);
-    run_membership_change(api, request, "remove", name, move |cluster, _| {
+    run_membership_change(api, request, "remove", log_subject, move |cluster, _| {
         Box::pin(cluster.leave(force))
     })
     .await
@@ -289,21 +298,21 @@ type Change<'a> = Pin<Box<dyn Future<Output = Result<(), MembershipError>> + Sen
 
 /// Runs a membership change, which continues if the client disconnects.
 ///
-/// `action` and `name` form a phrase for the log, such as "add member node2". `change` also gets
-/// `name`, and ignores it if it is only a description, such as "this node".
+/// The log describes the change as `action` followed by `subject`, such as "add member node2" or
+/// "end the takeover". `change` receives `subject`, so that it needs no copy of a member's name.
 async fn run_membership_change(
     api: &Api,
     request: &RoutedRequest<'_>,
     action: &'static str,
-    name: String,
+    subject: String,
     change: impl for<'a> FnOnce(&'a ClusterAdmin, &'a str) -> Change<'a> + Send + 'static,
 ) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     run_recorded(api, request, async move {
-        tracing::info!("received request to {action} {name}");
-        let result = change(&cluster, &name).await;
+        tracing::info!("received request to {action} {subject}");
+        let result = change(&cluster, &subject).await;
         if let Err(error) = &result {
-            tracing::warn!(%error, "failed to {action} {name}");
+            tracing::warn!(%error, "failed to {action} {subject}");
         }
         Ok(result.map(|()| Reply::empty())?)
     })
@@ -319,14 +328,17 @@ pub(crate) fn cluster(api: &Api) -> Result<&ClusterAdmin, ApiError> {
 fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
     let view = &overview.view;
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-    let essential_keys = |has_ended| {
-        overview
-            .essential_keys
-            .iter()
-            .filter(|(_, key_has_ended)| *key_has_ended == has_ended)
-            .map(|(name, _)| name.clone())
-            .collect()
-    };
+
+    // A key whose mark as essential was withdrawn is "ending" until all members have confirmed it.
+    let mut essential_keys = Vec::new();
+    let mut ending_essential_keys = Vec::new();
+    for (name, is_withdrawn) in &overview.essential_keys {
+        if *is_withdrawn {
+            ending_essential_keys.push(name.clone());
+        } else {
+            essential_keys.push(name.clone());
+        }
+    }
 
     ClusterStatus {
         cluster_id: overview
@@ -357,6 +369,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
         identities: count(overview.counts.identities),
         keys_elsewhere: overview.place != KeyLocation::InCluster,
         migration: migration_status(overview),
+        // A claim locks a key name in the external keystore while a change of the key is pending.
         pending: count(overview.counts.claims),
         root_key: overview.root.map_or_else(RootKeyStatus::default, |root| {
             let (epoch, key_id, is_rotating) = root;
@@ -377,8 +390,8 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
         next_level: next_level(&overview.level),
         problem: overview.problem.clone().unwrap_or_default(),
         directory_lost: overview.is_directory_lost,
-        essential_keys: essential_keys(false),
-        ending_essential_keys: essential_keys(true),
+        essential_keys,
+        ending_essential_keys,
         site_lags: overview.site_lags.clone(),
         complete_as_of: overview
             .complete_as_of

@@ -27,17 +27,21 @@ use crate::request::audited::run_audited;
 use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
-    // Prefer the identity as it was typed, because older versions stored it that way.
-    let literal = named_identity(request)?;
-    let normalized = Identity::from_user_input(literal.as_str());
+    let as_typed = named_identity(request)?;
+    let normalized = Identity::from_user_input(as_typed.as_str());
 
-    // The source of the identity decides whether this node must first catch up with the leader.
-    let find_source =
-        |policies: &PolicySet| source(policies, &literal).or_else(|| source(policies, &normalized));
-    let policies = policies_for_lookup(api, find_source).await?;
-    let identity = match source(&policies, &literal) {
-        Some(_) => literal,
-        None => normalized,
+    // The lookup catches up with the leader, unless the identity is in the configuration file.
+    let policies = policies_for_lookup(api, |policies| {
+        source(policies, &as_typed).or_else(|| source(policies, &normalized))
+    })
+    .await?;
+
+    // Prefer the identity as it was typed, because older versions stored it that way.
+    let is_stored_as_typed = source(&policies, &as_typed).is_some();
+    let identity = if is_stored_as_typed {
+        as_typed
+    } else {
+        normalized
     };
 
     let is_configured_admin = policies.is_admin(&identity);
@@ -148,11 +152,12 @@ pub(crate) async fn describe_self(
 
 /// Returns the policies after catching up with the leader, so that a listing is complete.
 async fn latest_policies(api: &Api) -> Result<Arc<PolicySet>, ApiError> {
-    // A lookup that finds nothing never settles for this node's own copy of a cluster's policies.
+    // Report "not found", which makes the lookup catch up with the leader or fail.
     policies_for_lookup(api, |_| None).await
 }
 
-/// Returns where `identity` gets its rights, or `None` if it has none.
+/// Returns whether the rights of `identity` come from the configuration file or from the cluster,
+/// or `None` if it has no rights.
 fn source(policies: &PolicySet, identity: &Identity) -> Option<Source> {
     if policies.is_admin(identity) {
         return Some(Source::Configuration);

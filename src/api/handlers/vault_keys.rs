@@ -2,6 +2,7 @@
 //! command line sends to the KES API.
 
 use keswick_access::audit::Detail;
+use keswick_cluster::ClusterAdmin;
 use keswick_crypto::vault::{AcceptedLosses, VaultBackup, VaultKey};
 use keswick_keys::gateway::StoreCall;
 use keswick_keys::{
@@ -43,12 +44,16 @@ pub(crate) async fn compare(
     request: &RoutedRequest<'_>,
     body: Body,
 ) -> Result<Reply, ApiError> {
+    // The audit record has the path of an import, so note that nothing is imported.
     request
         .common
         .add_detail("unchanged", Detail::text("only a comparison"));
 
     let permission = Permission::of(&request.common)?;
     let body = parse_body(body, BackupRequest::parse).await?;
+
+    // The import would protect the key against deletion and disable its retired versions, as in
+    // Vault. Check that no `deny` rule forbids that.
     api.keys().check_imported_settings(
         &permission,
         body.is_protected,
@@ -66,30 +71,45 @@ pub(crate) async fn compare(
     if let Some(cluster) = &api.cluster
         && comparison.as_ref().is_err_and(KeyError::is_not_found)
     {
-        let level = match request.head.query {
-            Some(COMPARE_SIGNING_BACKUP_QUERY) => SIGNING_KEYS_LEVEL,
-            _ => IMPORTED_KEYS_LEVEL,
-        };
-        cluster
-            .require_level(level)
-            .await
-            .map_err(|error| KeyError::store(StoreCall::Create, error))?;
-
-        // A client without a backup is about to get one by making the key exportable in Vault.
-        // That can't be undone, so also check that the cluster accepts new keys.
-        if key.is_none() {
-            cluster
-                .check_accepts_keys()
-                .await
-                .map_err(|error| KeyError::store(StoreCall::Create, error))?;
-        }
+        check_cluster_accepts_import(cluster, request, /* has_backup */ key.is_some()).await?;
     }
 
     Ok(comparison.map(|()| Reply::empty())?)
 }
 
+/// Checks that `cluster` could store the key that `request` wants to import.
+async fn check_cluster_accepts_import(
+    cluster: &ClusterAdmin,
+    request: &RoutedRequest<'_>,
+    has_backup: bool,
+) -> Result<(), ApiError> {
+    let is_signing_key = request.head.query == Some(COMPARE_SIGNING_BACKUP_QUERY);
+    let feature_level = if is_signing_key {
+        SIGNING_KEYS_LEVEL
+    } else {
+        IMPORTED_KEYS_LEVEL
+    };
+    cluster
+        .require_level(feature_level)
+        .await
+        .map_err(|error| KeyError::store(StoreCall::Create, error))?;
+
+    // A client without a backup is about to get one by making the key exportable in Vault. That
+    // can't be undone, so also check that the cluster accepts new keys.
+    if !has_backup {
+        cluster
+            .check_accepts_keys()
+            .await
+            .map_err(|error| KeyError::store(StoreCall::Create, error))?;
+    }
+    Ok(())
+}
+
 /// Returns the key in the backup of a request, or `None` if the request has no backup.
 async fn parse_backup(request: BackupRequest) -> Result<Option<VaultKey>, ApiError> {
+    // The user may accept that the key loses abilities in the import: a convergent key no longer
+    // gives equal ciphertexts for equal plaintexts, and an RSA key only signs and no longer
+    // decrypts.
     let accepted = AcceptedLosses {
         convergence: request.allow_convergent,
         rsa_decryption: request.allow_sign_only,

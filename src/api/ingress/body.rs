@@ -1,5 +1,12 @@
-//! Receives request bodies. Every body is read to its end before anything else is awaited, even if
-//! the request fails. Each body has a size limit and a timeout, and needs a reservation of memory.
+//! Receives request bodies. Each body has a size limit and a timeout. Reading stops early only if
+//! the body exceeds one of them, or the client aborts it.
+//!
+//! A request reserves memory for its body from a shared budget, depending on the size:
+//!
+//! * A *tiny* body (up to [`TINY_BODY_BYTES_MAX`]) fits into what every request reserves anyway.
+//! * A *small* body (up to [`SMALL_BODY_BYTES_MAX`]) reserves memory chunk by chunk.
+//! * A *large* body reserves memory for its whole declared length at once, and may wait for that
+//!   memory. Without a declared length, it is treated like a small one.
 
 use std::future::Future;
 use std::pin::pin;
@@ -24,6 +31,18 @@ pub(super) trait BodySource {
 /// Error for a request body whose remainder won't arrive or must not be read.
 #[derive(Debug)]
 pub(super) struct BodyAborted;
+
+/// What the handler wants to receive of a request body.
+#[derive(Clone, Copy)]
+enum WantedBody {
+    /// The body is read and discarded.
+    Nothing,
+    /// The body has a declared length. It is expected to have this many bytes, and must not have
+    /// more.
+    Declared(usize),
+    /// The body has an unknown length, which must not exceed this many bytes.
+    UpTo(usize),
+}
 
 /// A request body that is yet to be read.
 pub(super) struct UnreadBody<'a, S> {
@@ -61,14 +80,20 @@ impl<'a, S> UnreadBody<'a, S> {
 }
 
 impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
-    async fn receive(&mut self, keep: usize, timeout: Duration) -> Body {
+    async fn receive(&mut self, limit: usize, timeout: Duration) -> Body {
         self.progress = ReadProgress::Incomplete;
         let Some(reservation) = &mut self.reservation else {
             return Body::Overloaded;
         };
 
+        // Callers lower `limit` to the declared length, so it is also the size to expect.
+        let wanted = match limit {
+            0 => WantedBody::Nothing,
+            _ if self.has_length => WantedBody::Declared(limit),
+            _ => WantedBody::UpTo(limit),
+        };
         let body = {
-            let reception = pin!(receive_all(self.source, keep, self.has_length, reservation));
+            let reception = pin!(receive_all(self.source, wanted, reservation));
             with_lazy_timeout(timeout, reception)
                 .await
                 .unwrap_or(Body::TimedOut)
@@ -80,7 +105,7 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
             // whole request.
             Body::Overloaded => {
                 reservation.keep_only_base();
-                let rest = Box::pin(tokio::time::timeout(timeout, discard(self.source, keep)));
+                let rest = Box::pin(tokio::time::timeout(timeout, discard(self.source, limit)));
                 matches!(rest.await, Ok(Body::Complete(_)))
             }
             Body::TooLarge | Body::Aborted | Body::TimedOut => false,
@@ -118,20 +143,16 @@ async fn discard(source: &mut impl BodySource, limit: usize) -> Body {
     Body::Complete(Bytes::new())
 }
 
-/// Reads a body of at most `keep` bytes, and reserves memory for it as it arrives. If `keep` is 0,
-/// the body is discarded.
-///
-/// If the request has declared its length (`has_length`), callers pass at most that length as
-/// `keep`, so `keep` is also the size to expect.
+/// Reads a body, and reserves memory for it as it arrives.
 async fn receive_all(
     source: &mut impl BodySource,
-    keep: usize,
-    has_length: bool,
+    wanted: WantedBody,
     memory: &mut Reservation,
 ) -> Body {
-    if keep == 0 {
-        return discard(source, IGNORED_BODY_BYTES_MAX).await;
-    }
+    let limit = match wanted {
+        WantedBody::Nothing => return discard(source, IGNORED_BODY_BYTES_MAX).await,
+        WantedBody::Declared(bytes) | WantedBody::UpTo(bytes) => bytes,
+    };
 
     let mut chunks = BufferedChunks::Nothing;
     let mut total = 0_usize;
@@ -142,29 +163,28 @@ async fn receive_all(
         };
 
         total = total.saturating_add(chunk.len());
-        if total > keep {
+        if total > limit {
             return Body::TooLarge;
         }
 
         // Reserve memory for all of a large body early. Otherwise concurrent bodies could all be
         // rejected halfway.
-        let expected = if has_length && total > SMALL_BODY_BYTES_MAX {
-            keep
-        } else {
-            total
+        let expected = match wanted {
+            WantedBody::Declared(length) if total > SMALL_BODY_BYTES_MAX => length,
+            _ => total,
         };
 
-        // The reservation of every request already covers a tiny body.
         if total > TINY_BODY_BYTES_MAX {
-            // The number of commas bounds the number of JSON values.
+            // Parsing will need memory for each JSON value. Commas give an upper bound for their
+            // number.
             json_values += memchr::memchr_iter(b',', &chunk).count();
 
-            let mut is_covered = memory.cover_body(expected, json_values);
-            // Only a large body whose rest is yet to arrive waits for memory.
-            if !is_covered && expected > total {
-                is_covered = Box::pin(memory.wait_to_cover_body(expected, json_values)).await;
+            let mut is_reserved = memory.cover_body(expected, json_values);
+            let is_large_and_incomplete = expected > total;
+            if !is_reserved && is_large_and_incomplete {
+                is_reserved = Box::pin(memory.wait_to_cover_body(expected, json_values)).await;
             }
-            if !is_covered {
+            if !is_reserved {
                 return Body::Overloaded;
             }
         }
@@ -235,14 +255,18 @@ mod tests {
         _reservation: Option<Reservation>,
     }
 
+    fn admit(memory: MemoryBudget) -> Option<Reservation> {
+        memory.admit(/* head_bytes */ 0, /* is_known_client */ || true)
+    }
+
     async fn receive(
         chunks: &mut Chunks,
-        keep: usize,
+        limit: usize,
         timeout: Duration,
         memory: &MemoryBudget,
     ) -> Received {
-        let mut unread = UnreadBody::new(chunks, true, memory.admit(0, || true));
-        let body = unread.receive(keep, timeout).await;
+        let mut unread = UnreadBody::new(chunks, /* has_length */ true, admit(*memory));
+        let body = unread.receive(limit, timeout).await;
         assert!(unread.progress != ReadProgress::NotAttempted);
         Received {
             body,
@@ -281,8 +305,9 @@ mod tests {
         static LARGE: [u8; SMALL_BODY_BYTES_MAX + 1] = [0; SMALL_BODY_BYTES_MAX + 1];
         static VALUES: [u8; 8000] = [b','; 8000];
 
-        // Each request reserves about 4 MB, for its size or for its many JSON values. The budget
-        // is therefore used up between the 41st and the 60th request.
+        // Each request reserves about 4 MB: 4 bytes for each byte of its declared 1 MB, or 512
+        // bytes for each of its 8000 JSON values. Large requests may use 192 MiB together, which
+        // is enough for about 50 of them.
         for start in [&LARGE[..], &VALUES] {
             let (memory, mut requests) = (MemoryBudget::new(), Vec::new());
             for _ in 0..60 {
@@ -308,7 +333,11 @@ mod tests {
     async fn a_body_of_unknown_length_reserves_only_what_it_needs() {
         static LARGE: [u8; 1 << 20] = [0; 1 << 20];
         let mut chunks = Chunks(vec![&LARGE, b"a", b"b"]);
-        let mut unread = UnreadBody::new(&mut chunks, false, MemoryBudget::new().admit(0, || true));
+        let mut unread = UnreadBody::new(
+            &mut chunks,
+            /* has_length */ false,
+            admit(MemoryBudget::new()),
+        );
         assert!(matches!(
             unread.receive(1 << 30, TIMEOUT).await,
             Body::Complete(_)
@@ -323,8 +352,8 @@ mod tests {
                 Some(Err(BodyAborted))
             }
         }
-        let mut memory = MemoryBudget::new().admit(0, || true).expect("admitted");
-        let body = receive_all(&mut Aborting, 5, true, &mut memory).await;
+        let mut memory = admit(MemoryBudget::new()).expect("admitted");
+        let body = receive_all(&mut Aborting, WantedBody::Declared(5), &mut memory).await;
         assert!(matches!(body, Body::Aborted));
     }
 }

@@ -37,8 +37,8 @@ impl ClientChain {
         self.certificates.iter().map(|der| 2 * der.len()).sum()
     }
 
-    /// Returns whether `tls` accepts the certificates. A client without a certificate has no rights
-    /// to lose.
+    /// Returns whether `tls` accepts the certificates. It always accepts an empty chain, which
+    /// gives the client no rights anyway.
     ///
     /// Hot path: one comparison, unless the settings were reloaded.
     pub(super) fn is_trusted_by(&self, tls: &TlsState) -> bool {

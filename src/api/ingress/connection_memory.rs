@@ -14,12 +14,12 @@ use std::cell::Cell;
 /// Memory of a connection that exchanges small requests and responses.
 const BASE_BYTES: usize = 64 << 10;
 
-/// Memory for each byte of input in the worst case, which is that of compressed headers.
+/// Memory that one byte of input can take once it is parsed. Compressed headers are the worst case.
 const BYTES_PER_INPUT_BYTE: usize = 128;
 
-/// Largest memory for input that has not reached a handler. It follows from the limits for heads
-/// and for reading ahead.
-const INPUT_BYTES_MAX: usize = 256 << 10;
+/// Upper bound of the estimate for input that has not reached a handler. The bound holds because
+/// heads have a size limit, and because a connection reads only a little ahead of its handlers.
+const INPUT_ESTIMATE_MAX: usize = 256 << 10;
 
 /// Size above which a request head is unusual, even with a token or a forwarded certificate.
 const USUAL_HEAD_BYTES_MAX: usize = 16 << 10;
@@ -30,14 +30,13 @@ const WRITE_BUFFER_BYTES: usize = 192 << 10;
 /// Memory of a queued HTTP/2 response, without the text of its headers and a large body.
 const RESPONSE_BYTES: usize = 2 << 10;
 
-/// Largest memory of the responses that can wait for flow control on one connection without a
-/// reservation.
-const UNRESERVED_BYTES_MAX: usize = crate::limits::H2_STREAMS_MAX as usize * RESPONSE_BYTES;
+/// Upper bound of [`ConnectionMemory::unreserved`]: one waiting response for each HTTP/2 stream.
+const UNRESERVED_ESTIMATE_MAX: usize = crate::limits::H2_STREAMS_MAX as usize * RESPONSE_BYTES;
 
 thread_local! {
     /// Bytes by which the connections of this worker thread have grown since their estimates were
     /// last added up.
-    pub(super) static GROWTH: Cell<usize> = const { Cell::new(0) };
+    pub(super) static BYTES_GROWN_SINCE_CHECK: Cell<usize> = const { Cell::new(0) };
 }
 
 /// The counters from which the memory of one connection is estimated.
@@ -56,12 +55,14 @@ pub(super) struct ConnectionMemory {
     /// Memory of the HTTP/2 responses since the connection was last flushed.
     unflushed: Cell<usize>,
     /// Memory of all HTTP/2 responses that had to wait for flow control without a reservation.
+    /// It never decreases, because the tasks of those requests have ended and can't report when
+    /// the responses are sent.
     unreserved: Cell<usize>,
 }
 
-/// Adds to [`GROWTH`], which decides when the estimates are added up again.
+/// Adds to [`BYTES_GROWN_SINCE_CHECK`], which decides when the estimates are added up again.
 fn record_growth(bytes: usize) {
-    GROWTH.set(GROWTH.get() + bytes);
+    BYTES_GROWN_SINCE_CHECK.set(BYTES_GROWN_SINCE_CHECK.get() + bytes);
 }
 
 impl ConnectionMemory {
@@ -96,7 +97,7 @@ impl ConnectionMemory {
 
         let estimate = input
             .saturating_mul(BYTES_PER_INPUT_BYTE)
-            .min(INPUT_BYTES_MAX);
+            .min(INPUT_ESTIMATE_MAX);
         let former_peak = self.input_peak.get();
         if estimate > former_peak {
             self.input_peak.set(estimate);
@@ -106,7 +107,7 @@ impl ConnectionMemory {
         if is_head && input > USUAL_HEAD_BYTES_MAX && !self.has_large_head.get() {
             self.has_large_head.set(true);
             // From now on, the input counts even if the client is known.
-            record_growth(INPUT_BYTES_MAX);
+            record_growth(INPUT_ESTIMATE_MAX);
         }
     }
 
@@ -119,8 +120,8 @@ impl ConnectionMemory {
     pub(super) fn record_blocked(&self) {
         let was_blocked = self.is_blocked.replace(true);
         if !was_blocked {
-            // The whole estimate may be growth, because a known client has not counted so far.
-            record_growth(self.estimate(false));
+            // The buffers of a known client were left out until now, so add all of them.
+            record_growth(self.estimate(/* is_known_client */ false));
         }
     }
 
@@ -145,7 +146,7 @@ impl ConnectionMemory {
 
     /// Records an HTTP/2 response that waits for flow control without a reservation.
     pub(super) fn record_unreserved_response(&self) {
-        if self.unreserved.get() < UNRESERVED_BYTES_MAX {
+        if self.unreserved.get() < UNRESERVED_ESTIMATE_MAX {
             self.unreserved.set(self.unreserved.get() + RESPONSE_BYTES);
             record_growth(RESPONSE_BYTES);
         }
@@ -163,21 +164,21 @@ mod tests {
         let as_unknown_client = || memory.estimate(false);
 
         // A large body, and then a head of the usual size.
-        memory.record_input(1 << 20, false);
+        memory.record_input(1 << 20, /* is_head */ false);
         memory.record_handled();
-        memory.record_input(300, true);
+        memory.record_input(300, /* is_head */ true);
         assert_eq!(as_known_client(), 0);
-        assert_eq!(as_unknown_client(), BASE_BYTES + INPUT_BYTES_MAX);
+        assert_eq!(as_unknown_client(), BASE_BYTES + INPUT_ESTIMATE_MAX);
 
         // The client stops reading, and later resumes.
         memory.record_blocked();
         memory.record_response(1 << 20);
         assert!(as_known_client() > 1 << 20);
-        memory.record_flushed(false);
+        memory.record_flushed(/* has_backlog */ false);
         assert_eq!(as_known_client(), 0);
 
         // The head grows beyond the usual size.
-        memory.record_input(USUAL_HEAD_BYTES_MAX, true);
+        memory.record_input(USUAL_HEAD_BYTES_MAX, /* is_head */ true);
         assert_eq!(as_known_client(), as_unknown_client());
     }
 }

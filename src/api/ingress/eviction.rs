@@ -21,7 +21,7 @@ use futures_util::future::{AbortHandle, Abortable};
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::tasks::supervision::supervise_future;
 
-use super::connection_memory::GROWTH;
+use super::connection_memory::BYTES_GROWN_SINCE_CHECK;
 use super::limits::ServerLimits;
 use super::request_handler::{Connection, RequestHandler};
 
@@ -119,7 +119,7 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
 ) -> impl Future<Output = ()> + use<F, S> {
     let (task, abort) = AbortHandle::new_pair();
     let state = ConnectionSlot::default();
-    let future = Abortable::new(serve(Rc::clone(&state)), abort);
+    let abortable = Abortable::new(serve(Rc::clone(&state)), abort);
 
     let registration = CONNECTIONS.with(|connections| {
         let id = connections.next_id.replace(connections.next_id.get() + 1);
@@ -131,20 +131,20 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
     let handler = Rc::clone(handler);
     let limits = Arc::clone(limits);
     async move {
-        let mut future = pin!(future);
-        let future = poll_fn(|context| {
-            // Add up the memory of all connections whenever it has grown by an eighth of the limit.
-            // This happens before each poll of a connection, because a separate task would only run
-            // after all other connections have grown too.
+        let mut serving = pin!(abortable);
+        let serving_within_limit = poll_fn(|context| {
+            // The connections of this thread count how much their buffers grow. Check their total
+            // memory whenever they have grown by an eighth of the limit. Do so before each poll,
+            // because a separate task would only run after all other connections have grown too.
             let limit = limits.buffer_bytes_per_worker();
-            if GROWTH.get() > limit / 8 {
+            if BYTES_GROWN_SINCE_CHECK.get() > limit / 8 {
                 CONNECTIONS.with(|connections| connections.limit_memory(&handler, limit));
             }
-            future.as_mut().poll(context)
+            serving.as_mut().poll(context)
         });
 
         // Ignore the error: the connection was evicted.
-        let _ = future.await;
+        let _ = serving_within_limit.await;
         drop(registration);
     }
 }
@@ -174,7 +174,7 @@ impl WorkerConnections {
     /// closed first, beginning with the largest and the oldest.
     #[cold]
     fn limit_memory(&self, handler: &RequestHandler, limit: usize) {
-        GROWTH.set(0);
+        BYTES_GROWN_SINCE_CHECK.set(0);
 
         let mut open = self.open.borrow_mut();
         let mut candidates = open
@@ -239,13 +239,14 @@ impl WorkerConnections {
         }
 
         // If more than a tenth of the limit is taken by TLS handshakes, they may be from sockets
-        // that never send anything. Don't close the connections of known clients for more of those.
-        // The handshakes themselves are not closed, because they have their own timeout.
+        // that never send anything. In that case, keep known clients connected, because the freed
+        // slots would go to more such sockets. The handshakes themselves are not closed, because
+        // they have their own timeout.
         let handshakes = open
             .values()
             .filter(|connection| connection.state.get().is_none())
             .count();
-        let spares_known_clients = handshakes > limit.div_ceil(10);
+        let may_close_known_clients = handshakes <= limit.div_ceil(10);
 
         let now = Instant::now();
         let mut candidates: Vec<_> = open
@@ -262,7 +263,7 @@ impl WorkerConnections {
                     idle_since,
                 })
             })
-            .filter(|candidate| !(candidate.is_known_client && spares_known_clients))
+            .filter(|candidate| may_close_known_clients || !candidate.is_known_client)
             .collect();
         // Unknown clients come first, then the connections that have been idle longest.
         candidates.sort_unstable_by_key(|candidate| {

@@ -1,4 +1,6 @@
 //! Serves HTTP/1.1 with actix-web.
+//!
+//! An *unknown client* is one whose identity appears in neither a policy nor the configuration.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -204,6 +206,7 @@ async fn serve_request(
         .handle_request(connection, &head, header_memory, &mut body)
         .await;
     if !handled.body_is_finished {
+        // Stop reading the body, and close the connection after the response.
         connection.awaited_body.set(AwaitedBody::Nothing);
         connection.ending.notify_one();
     }
@@ -279,16 +282,21 @@ impl Drop for StreamGuard {
     }
 }
 
+/// The body of an HTTP/1.1 request.
+///
+/// While it waits for a chunk, it sets [`Connection::awaited_body`]. The connection's stream reads
+/// that field, and holds back all input during a request unless a body is awaited.
 struct Http1Body<'a> {
     payload: Payload,
     connection: &'a Connection,
-    /// Number of bytes that have not arrived yet, or zero if the length is unknown.
+    /// Number of declared bytes that have not arrived yet. A chunked body declares none.
     remaining: usize,
 }
 
 impl BodySource for Http1Body<'_> {
     async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
         let awaited = match self.remaining {
+            // The body is chunked, or all its declared bytes have arrived.
             0 => AwaitedBody::ChunksOrEnd,
             bytes => AwaitedBody::Bytes(bytes),
         };
@@ -340,7 +348,7 @@ mod tests {
                 reservation: None,
             };
             let connection = Rc::new(Connection::new(peer(None, &[]), ClientChain::default()));
-            let response = to_response(handled, &connection, true);
+            let response = to_response(handled, &connection, /* is_draining */ true);
             std::future::ready(Ok::<_, actix_web::Error>(response))
         }));
         let service = service.new_service(()).await.expect("a service");

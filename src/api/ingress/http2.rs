@@ -2,6 +2,9 @@
 //!
 //! The HTTP/2 support of actix-web is built on h2 0.3, which has a known vulnerability
 //! (RUSTSEC-2026-0258), and it neither limits streams nor sends GOAWAY. See the ADR on HTTP/2.
+//!
+//! When the task of a request first runs, it takes a *reservation* from the server's memory budget.
+//! If the budget is used up, the request has no reservation, and normally gets an overload error.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -37,8 +40,8 @@ const H2_EMPTY_FRAMES_MAX: usize = 1000;
 /// Maximum number of bytes that an HTTP/2 stream buffers for sending.
 const H2_SEND_BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// How long a streamed response waits for flow control. A client may store a part of a snapshot in
-/// that time.
+/// How long a streamed response waits for flow control. It is long enough for a client that stops
+/// reading while it stores a part of a downloaded snapshot.
 const STREAM_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Memory of the task of a request, without its head.
@@ -328,7 +331,7 @@ async fn send(
     match reply.body {
         ReplyBody::Empty => {
             headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
-            let _ = respond.send_response(response, true);
+            let _ = respond.send_response(response, /* end_of_stream */ true);
         }
         ReplyBody::Bytes(bytes) => {
             headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes.len()));
@@ -343,13 +346,19 @@ async fn send(
             }
 
             if handled.reservation.is_some() {
-                send_with_flow_control(&mut stream, bytes, true, WRITE_STALL_TIMEOUT).await;
+                send_with_flow_control(
+                    &mut stream,
+                    bytes,
+                    /* is_last */ true,
+                    WRITE_STALL_TIMEOUT,
+                )
+                .await;
             } else {
                 send_without_waiting(&mut stream, bytes, memory);
             }
         }
         ReplyBody::Stream(body) => {
-            let Ok(mut stream) = respond.send_response(response, false) else {
+            let Ok(mut stream) = respond.send_response(response, /* end_of_stream */ false) else {
                 return;
             };
             Box::pin(send_stream(&mut stream, body)).await;
@@ -357,15 +366,17 @@ async fn send(
     }
 }
 
-/// Sends the whole response body of a request that has no memory reservation. The task of such a
-/// request must end at once, so h2 buffers the bytes that flow control holds back.
+/// Sends the whole response body of a request that has no memory reservation.
+///
+/// The budget doesn't account for the task of such a request, so the task must not stay alive to
+/// wait for flow control. Instead, h2 buffers the bytes that it can't send yet.
 fn send_without_waiting(stream: &mut SendStream<Bytes>, bytes: Bytes, memory: &ConnectionMemory) {
     stream.reserve_capacity(bytes.len());
     if stream.capacity() < bytes.len() {
         memory.record_unreserved_response();
     }
     // Ignore the error: the client has reset the stream.
-    let _ = stream.send_data(bytes, true);
+    let _ = stream.send_data(bytes, /* end_of_stream */ true);
 }
 
 /// Sends `bytes` as flow control allows. Returns `false` if the client has reset the stream, or has
@@ -406,7 +417,14 @@ async fn send_stream(stream: &mut SendStream<Bytes>, mut body: StreamBody) {
 
         match chunk {
             Some(Ok(chunk)) => {
-                if !send_with_flow_control(stream, chunk, false, STREAM_STALL_TIMEOUT).await {
+                if !send_with_flow_control(
+                    stream,
+                    chunk,
+                    /* is_last */ false,
+                    STREAM_STALL_TIMEOUT,
+                )
+                .await
+                {
                     return;
                 }
             }
@@ -415,7 +433,7 @@ async fn send_stream(stream: &mut SendStream<Bytes>, mut body: StreamBody) {
                 return;
             }
             None => {
-                let _ = stream.send_data(Bytes::new(), true);
+                let _ = stream.send_data(Bytes::new(), /* end_of_stream */ true);
                 return;
             }
         }
@@ -491,11 +509,12 @@ mod tests {
             let handled = HandledRequest {
                 reply,
                 body_is_finished: true,
-                reservation: MemoryBudget::new().admit(0, || true),
+                reservation: MemoryBudget::new()
+                    .admit(/* head_bytes */ 0, /* is_known_client */ || true),
             };
             let memory = ConnectionMemory::default();
             tokio::join!(
-                send(handled, false, &memory, &mut respond),
+                send(handled, /* is_head */ false, &memory, &mut respond),
                 connection.accept()
             );
         };

@@ -1,8 +1,15 @@
 //! Limits the memory of all requests in flight: their heads, bodies, parsed forms and responses.
 //!
 //! Each request holds a [`Reservation`], which is an estimate of its memory, from one shared
-//! [`MemoryBudget`]. Large requests can't use all of the budget, so they never keep an object store
-//! from getting a data key. [`RequestClass`] has the details.
+//! [`MemoryBudget`]. A request gets memory only while the total of all reservations stays within
+//! the limit of its class. Large requests therefore can't crowd out tiny ones, such as an object
+//! store's request for a data key.
+//!
+//! | class | requests                                                 | limit   |
+//! |-------|----------------------------------------------------------|---------|
+//! | large | those that reserve more than 256 KiB                     | 192 MiB |
+//! | small | all others                                               | 240 MiB |
+//! | tiny  | of a client with a policy; body and response up to 1 KiB | 288 MiB |
 //!
 //! The budget is 288 MiB, or less if the process has a memory limit. The manual allows 512 MiB for
 //! serving clients. The difference is for the connections, and for memory that the allocator has
@@ -21,8 +28,8 @@ use tokio::time::{Instant, sleep};
 /// Reserved memory up to which large requests are accepted.
 const LARGE_REQUESTS_LIMIT: usize = 192 << 20;
 
-/// Further memory for small requests of all clients. Clients with a policy get as much again, if
-/// their bodies and responses are tiny.
+/// Difference between the limits for large and for small requests, and also between those for small
+/// and for tiny requests.
 const SMALL_REQUESTS_RESERVE: usize = 48 << 20;
 
 /// Largest reservation of a small request. It has space for the response of `/v1/metrics`.
@@ -37,8 +44,8 @@ pub(super) const TINY_BODY_BYTES_MAX: usize = 1024;
 /// Memory for each byte of a body: the body itself, the decoded input, the output and the response.
 const BYTES_PER_BODY_BYTE: usize = 4;
 
-/// Memory for each JSON value, however short its text is. The result of an empty item of a batch
-/// takes the most.
+/// Memory for each JSON value, however short its text is. The worst case is an empty item in a
+/// batch request of the Vault transit API, because each item gets its own result.
 const BYTES_PER_VALUE: usize = 512;
 
 /// Cap on the estimated memory for the JSON values of one body. The cap is safe: only a body of the

@@ -28,7 +28,7 @@ pub(super) enum Expected {
     Busy,
     /// A request head or a chunked body, both of which end with a blank line.
     #[default]
-    Lines,
+    HeadOrChunks,
     /// This number of bytes, which are certainly not an HTTP/1.1 head.
     Data(usize),
 }
@@ -71,7 +71,7 @@ impl ReadAhead {
         let allowed = &available[..available.len().min(self.bytes_left)];
         let count = match self.expected {
             Expected::Data(_) => allowed.len(),
-            Expected::Lines | Expected::Busy => self.take_lines(allowed),
+            Expected::HeadOrChunks | Expected::Busy => self.take_lines(allowed),
         };
         self.bytes_left -= count;
 
@@ -98,14 +98,14 @@ impl ReadAhead {
         self.is_in_turn = true;
         self.has_backlog = false;
         self.expected = expected;
-        self.may_end_head = expected == Expected::Lines;
+        self.may_end_head = expected == Expected::HeadOrChunks;
 
         self.bytes_left = match expected {
-            // A busy connection gets no new allowance, but keeps what the previous turn has left.
-            // It must still consume a stray line break after a request. Otherwise it would never
-            // reach the EOF behind it, which shows that the client has disconnected.
+            // Even a busy connection must consume a stray line break after a request. Otherwise it
+            // would never reach the EOF behind it, which shows that the client has disconnected.
+            // For that, it may use the bytes that the previous turn has left, but gets no new ones.
             Expected::Busy => self.bytes_left,
-            Expected::Lines => HEAD_BYTES_PER_TURN,
+            Expected::HeadOrChunks => HEAD_BYTES_PER_TURN,
             Expected::Data(bytes) => bytes.min(DATA_BYTES_PER_TURN),
         };
     }
@@ -149,15 +149,16 @@ mod tests {
         // Each row is one turn: what the connection expects, and the input that is passed on.
         let turns = [
             // The turn completes the first head, and stops one byte before the end of the second.
-            (Expected::Lines, "\r\nGET /a\r\n\r\nPUT /b\r\n\r"),
+            (Expected::HeadOrChunks, "\r\nGET /a\r\n\r\nPUT /b\r\n\r"),
             (Expected::Busy, ""),
-            // A blank line in the body ends the turn too, because it looks like the end of a head.
-            (Expected::Lines, "\nbody\n"),
-            // Once the length of the body is known, blank lines don't matter.
+            // The first line feed completes the second head. The line feed that begins the next
+            // row is held back: it is a blank line in the body, but looks like the end of a head.
+            (Expected::HeadOrChunks, "\nbody\n"),
+            // Once the length of the body is known, all line feeds are passed on.
             (Expected::Data(6), "\nxy\n\nz"),
             (Expected::Busy, ""),
             // Lines may also end without a carriage return.
-            (Expected::Lines, "GET /c\n\nGET /d\n"),
+            (Expected::HeadOrChunks, "GET /c\n\nGET /d\n"),
         ];
         // The final line feed would complete the last head, so the last turn must hold it back.
         let input = turns.map(|(_, text)| text).concat() + "\n";

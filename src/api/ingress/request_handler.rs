@@ -1,5 +1,8 @@
 //! Handles one request independently of the HTTP version: identifies the client, receives the body
 //! and produces the response.
+//!
+//! Each request holds a [`Reservation`], which is its share of the server's memory budget. The
+//! reservation has a fixed base, and grows for a body or a response that doesn't fit into it.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -74,8 +77,9 @@ pub(super) struct Connection {
 pub(super) enum AwaitedBody {
     /// No handler is waiting for a body.
     Nothing,
-    /// More chunks of a chunked body, or the end of a body whose declared bytes have all arrived.
-    /// The next input is therefore a chunk or the head of the next request.
+    /// The next chunk of a chunked body. This also applies if all bytes of a body with a declared
+    /// length have arrived, and actix-web has yet to report its end. In both cases, the next input
+    /// may be the head of another request.
     ChunksOrEnd,
     /// This number of bytes has not arrived yet.
     Bytes(usize),
@@ -119,7 +123,7 @@ impl Connection {
         let is_busy = self.is_active() || self.has_stream.get();
         match self.awaited_body.get() {
             AwaitedBody::Nothing if is_busy => Expected::Busy,
-            AwaitedBody::Nothing | AwaitedBody::ChunksOrEnd => Expected::Lines,
+            AwaitedBody::Nothing | AwaitedBody::ChunksOrEnd => Expected::HeadOrChunks,
             AwaitedBody::Bytes(bytes) => Expected::Data(bytes),
         }
     }
@@ -275,17 +279,11 @@ impl RequestHandler {
 
         // Read and discard the body of a request that was rejected without it.
         if body.progress == ReadProgress::NotAttempted {
-            body.receive(/* keep */ 0, REQUEST_BODY_TIMEOUT).await;
+            body.receive(/* limit */ 0, REQUEST_BODY_TIMEOUT).await;
         }
 
-        // A large response holds its memory until it has been sent. A tiny one fits into the base,
-        // which is the memory that every request reserves.
-        if let (ReplyBody::Bytes(bytes), Some(memory)) = (&mut reply.body, &mut body.reservation) {
-            if bytes.len() > TINY_BODY_BYTES_MAX {
-                *bytes = memory.transfer_to(std::mem::take(bytes));
-            } else {
-                memory.keep_only_base();
-            }
+        if let Some(reservation) = &mut body.reservation {
+            hold_memory_for_reply(&mut reply, reservation);
         }
 
         HandledRequest {
@@ -293,5 +291,19 @@ impl RequestHandler {
             reservation: body.reservation,
             body_is_finished: body.progress == ReadProgress::Finished || head.body_bytes == Some(0),
         }
+    }
+}
+
+/// Ties the memory that was reserved for a large `reply` to its buffer, so that the memory stays
+/// reserved until the buffer has been sent. A tiny reply fits into the base of the `reservation`.
+fn hold_memory_for_reply(reply: &mut Reply, reservation: &mut Reservation) {
+    let ReplyBody::Bytes(bytes) = &mut reply.body else {
+        return;
+    };
+
+    if bytes.len() > TINY_BODY_BYTES_MAX {
+        *bytes = reservation.transfer_to(std::mem::take(bytes));
+    } else {
+        reservation.keep_only_base();
     }
 }

@@ -1,7 +1,9 @@
 //! A TLS stream that carries the peer's identity and adds two timeouts that the HTTP libraries
 //! lack. The connection is closed if the peer stops reading a response or doesn't complete a
-//! request head. The stream also limits reading ahead, and records what the connection's memory is
-//! estimated from.
+//! request head. The stream also reports its traffic for the estimate of the connection's memory.
+//!
+//! While an HTTP/1.1 request is in progress ([`Expected::Busy`]), [`ReadAhead`] holds back the
+//! requests that follow it, so that actix-web doesn't queue them. That input is the *backlog*.
 //!
 //! Hot path: a timer is only created when there is something to wait for.
 
@@ -137,6 +139,8 @@ impl AsyncRead for IdentifiedStream {
         } = &mut *self;
 
         if read.is_pending() {
+            // actix-web reads until it gets `Pending`. Each such series of reads is one turn, and
+            // `read_ahead` limits the input per turn.
             read_ahead.end_turn();
             if head_timer
                 .as_mut()
@@ -163,9 +167,9 @@ impl AsyncWrite for IdentifiedStream {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.stream).poll_flush(context);
 
-        // Input that was held back during an earlier request (a backlog) has no waker. actix-web
-        // flushes after it has polled the handler and the response, so that request may have ended
-        // now. If so, wake the task to read the backlog.
+        // Nothing else wakes the task to read a backlog. actix-web flushes after it has polled the
+        // handler and the response, so the earlier request may have ended by now. If it has, wake
+        // the task.
         if result.is_ready() {
             let has_backlog = self.read_ahead.has_backlog;
             self.connection.memory.record_flushed(has_backlog);

@@ -223,8 +223,9 @@ fn resetting_a_stream_cancels_its_request() {
     });
 }
 
-/// A route without authentication makes the client certificate optional, but a certificate that is
-/// presented is still verified.
+/// `TlsState::verifier` checks the certificates that a proxy forwards. It must exist whenever
+/// certificates are `verified`, even if they are not `required`, as on a server that has a route
+/// without authentication.
 #[test]
 fn forwarded_certificates_are_verified_if_chain_verification_is_on() {
     let directory = tempfile::tempdir().expect("a directory");

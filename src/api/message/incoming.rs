@@ -69,7 +69,8 @@ pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a st
 
 /// Access to the headers of a request.
 pub trait Headers {
-    /// Returns up to two values of the header `name`.
+    /// Returns the first two values of the header `name`, so that a caller can detect a repeated
+    /// header.
     fn values(&self, name: &str) -> [Option<&[u8]>; 2];
 
     /// Returns the last value of the header `name`, or `None` if the header is missing.
@@ -93,7 +94,8 @@ pub struct Client<'a> {
     pub port: PortApis,
     /// The last API key that was sent as a token on this connection.
     pub last_token: &'a TokenIdentityCache,
-    /// Returns the certificates that the TLS settings must accept for this client.
+    /// Returns the chain that the connection has presented, followed by the certificate that a
+    /// proxy has forwarded, if any. A reload checks that the new TLS settings accept them.
     pub certificates: &'a dyn Fn() -> Vec<CertificateChain>,
 }
 
@@ -208,12 +210,14 @@ impl TokenIdentityCache {
 
 /// A body that has not been read yet.
 pub trait BodyReceiver {
-    /// Reads the whole body within `timeout`. Keeps at most `keep` bytes, and discards the body if
-    /// `keep` is 0. May be called again only after [`Body::TooLarge`], to discard the rest.
-    fn receive(&mut self, keep: usize, timeout: Duration) -> impl Future<Output = Body>;
+    /// Reads the whole body within `timeout`, and reserves memory for it. A body of more than
+    /// `limit` bytes is [`Body::TooLarge`]. If `limit` is 0, the body is read and discarded.
+    ///
+    /// May be called again only after [`Body::TooLarge`], to discard the rest.
+    fn receive(&mut self, limit: usize, timeout: Duration) -> impl Future<Output = Body>;
 
-    /// Reserves memory for a response of `bytes`, in place of that for the body. Returns `false` if
-    /// there is not enough.
+    /// Reserves memory for a response of `bytes`, reusing the memory that was reserved for the
+    /// request body. Returns `false` if there is not enough.
     fn reserve_response(&mut self, bytes: usize) -> bool;
 }
 
@@ -224,7 +228,7 @@ pub(crate) struct ReceivedBody<'a, R> {
 }
 
 impl<R: BodyReceiver> BodyReceiver for ReceivedBody<'_, R> {
-    async fn receive(&mut self, _keep: usize, _timeout: Duration) -> Body {
+    async fn receive(&mut self, _limit: usize, _timeout: Duration) -> Body {
         std::mem::replace(&mut self.body, Body::Aborted)
     }
 

@@ -1,10 +1,17 @@
 //! The request pipeline shared by all APIs. It authorizes the request, reads the body and runs the
 //! handler with a timeout. It then updates the audit log, metrics and error log.
 //!
+//! Two quirks of the object store MinIO affect the choice of errors:
+//!
+//! * When MinIO fails over to another server, it *loses* the request body and sends an empty one.
+//!   It repeats the request with the real body only after [`ApiError::LostBody`].
+//! * If its first request gets the usual denial, MinIO starts without encryption. The errors for
+//!   all denied requests therefore come from [`object_store_start`], which prevents that.
+//!
 //! Hot path: for a cached key, all steps complete without waiting. The timeout is armed only for
 //! handlers that wait.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use keswick_access::{Failure, KeyPart, Refusal, Request};
@@ -91,9 +98,12 @@ pub(crate) async fn dispatch(
         None => None,
     };
 
-    // The permission may have been revoked while the request was waiting.
+    // Count the request in the metrics until this function returns.
     let mut active = ActiveRequest::start(&api.metrics, request);
-    if active.started.duration_since(authorized_at) > PERMISSION_AGE_MAX
+
+    // The permission may have been revoked while the request was waiting.
+    let permission_age = active.started.duration_since(authorized_at);
+    if permission_age > PERMISSION_AGE_MAX
         && let Err(error) = Box::pin(authorize_again(api, request, &body)).await
     {
         let reply = refuse(api, call, request, &error);
@@ -103,24 +113,17 @@ pub(crate) async fn dispatch(
 
     // Run the handler. Pin it here: moving it would cost more than running it.
     let request = &*request;
-    let result = if let Some(error) = reason_not_to_serve(api, call, request, &body) {
+    let handler_result = if let Some(error) = reason_not_to_serve(api, call, request, &body) {
         Err(error)
     } else {
         let info = &request.common.info;
         let handler = pin!(for_request(info.trace, call.serve(api, request, body)));
-        let result = if info.span.is_disabled() {
-            with_lazy_timeout(timeout, handler).await
-        } else {
-            with_lazy_timeout(timeout, handler)
-                .instrument(info.span.clone())
-                .await
-        };
-        result.unwrap_or(Err(ApiError::TimedOut))
+        run_handler(handler, timeout, &info.span).await
     };
 
     // Record a success. It turns into an error if there is no memory for the response, or if a
     // mandatory audit record can't be written.
-    let result = match result {
+    let result = match handler_result {
         Ok(reply) if !reserve_memory(receiver, &reply) => Err(ApiError::MemoryLimit),
         Ok(reply) => match request.common.succeeded(reply.status).await {
             Ok(()) => Ok(reply),
@@ -140,6 +143,22 @@ pub(crate) async fn dispatch(
     };
     active.status = Some(reply.status);
     reply
+}
+
+/// Runs `handler` for at most `timeout`, within `trace_span` if the request is traced.
+async fn run_handler(
+    handler: Pin<&mut impl Future<Output = Result<Reply, ApiError>>>,
+    timeout: Duration,
+    trace_span: &tracing::Span,
+) -> Result<Reply, ApiError> {
+    let result = if trace_span.is_disabled() {
+        with_lazy_timeout(timeout, handler).await
+    } else {
+        with_lazy_timeout(timeout, handler)
+            .instrument(trace_span.clone())
+            .await
+    };
+    result.unwrap_or(Err(ApiError::TimedOut))
 }
 
 /// Handles the `refusal` of a request whose body is unread. If this node's policies may be
@@ -195,7 +214,7 @@ struct BodyFacts {
     /// Whether the client may have lost the body when it failed over to this server.
     may_be_lost: bool,
     /// Whether the request may be the first one of a starting MinIO.
-    may_start_object_store: bool,
+    may_be_first_of_minio: bool,
     /// Whether the declared length exceeds the operation's limit, or is unknown.
     may_be_oversized: bool,
 }
@@ -204,17 +223,17 @@ impl BodyFacts {
     fn of(head: &RequestHead<'_>, body: &Body, bytes_max: usize) -> Self {
         Self {
             may_be_lost: bytes_max > 0 && head.may_have_lost(body),
-            may_start_object_store: object_store_start::may_be_first_request(head, body),
+            may_be_first_of_minio: object_store_start::may_be_first_request(head, body),
             may_be_oversized: declared_body_bytes(head) > bytes_max,
         }
     }
 
-    /// Replaces an `error` to which MinIO would react wrongly. MinIO must repeat a request whose
-    /// body it has lost, and must not start without its key.
+    /// Replaces an `error` to which MinIO would react wrongly. A *forwarded denial* comes from the
+    /// cluster to which this server has passed the request on.
     fn adjust_error(self, error: ApiError) -> ApiError {
         match error {
             error if self.may_be_lost && error.is_about_body() => ApiError::LostBody,
-            ApiError::Key(error) if self.may_start_object_store && error.is_forwarded_denial() => {
+            ApiError::Key(error) if self.may_be_first_of_minio && error.is_forwarded_denial() => {
                 ApiError::ObjectStoreDenied
             }
             error => error,
@@ -365,9 +384,9 @@ pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
     }
 
     let Some(cause) = error.cause() else { return };
-    let is_logged = match error {
+    let should_log = match error {
         // Rate-limit the logging of errors that can affect every request, so that they don't flood
-        // the log.
+        // the log. Each `record_` call counts the error, and returns whether to log it.
         ApiError::Overloaded
         | ApiError::MemoryLimit
         | ApiError::TimedOut
@@ -378,7 +397,7 @@ pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
         _ => true,
     };
 
-    if is_logged {
+    if should_log {
         request.log_failure(&cause);
     }
 }

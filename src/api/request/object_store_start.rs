@@ -28,8 +28,8 @@ const FIRST_BODY: &[u8] = br#"{"context":"e30="}"#;
 
 /// Returns whether a request may be MinIO's first one.
 ///
-/// A sidecar, which forwards requests to a cluster, must check this itself. It encodes the `body`
-/// again, so the node that denies the request can't recognize it.
+/// This check is for a sidecar, which forwards requests to a cluster. The sidecar encodes the body
+/// again, so the cluster node that denies the request can't compare it with [`FIRST_BODY`].
 pub(super) fn may_be_first_request(head: &RequestHead<'_>, body: &Body) -> bool {
     let is_for_data_key = head.path.starts_with(Operation::Generate.path());
     let has_first_body = matches!(body, Body::Complete(bytes) if bytes == FIRST_BODY);
@@ -44,19 +44,26 @@ pub(super) async fn error_before_body(
     refusal: Refusal,
     receiver: &mut impl BodyReceiver,
 ) -> ApiError {
-    if !is_denied_generate_and_decrypt(api, request, refusal) {
-        return error_for_any_body(api, request, refusal).await;
+    if is_denied_generate_and_decrypt(api, request, refusal) {
+        let body = receive_short_body(receiver).await;
+        error_after_body(api, request, refusal, &body).await
+    } else if is_denied(request, refusal, Operation::Create) {
+        error_for_denied_creation(api, request, refusal).await
+    } else {
+        refusal.into()
     }
+}
 
+/// Receives a body that is at most as long as [`FIRST_BODY`].
+async fn receive_short_body(receiver: &mut impl BodyReceiver) -> Body {
     let body = receiver
         .receive(FIRST_BODY.len(), REQUEST_BODY_TIMEOUT)
         .await;
     if let Body::TooLarge = body {
         // Discard the rest, so that the connection can be reused.
-        receiver.receive(/* keep */ 0, REQUEST_BODY_TIMEOUT).await;
+        receiver.receive(/* limit */ 0, REQUEST_BODY_TIMEOUT).await;
     }
-
-    error_after_body(api, request, refusal, &body).await
+    body
 }
 
 /// Returns the error for a rejected request with this `body`.
@@ -66,10 +73,21 @@ pub(super) async fn error_after_body(
     refusal: Refusal,
     body: &Body,
 ) -> ApiError {
-    if !is_denied_generate_and_decrypt(api, request, refusal) {
-        return error_for_any_body(api, request, refusal).await;
+    if is_denied_generate_and_decrypt(api, request, refusal) {
+        error_for_denied_data_key(request, refusal, body)
+    } else if is_denied(request, refusal, Operation::Create) {
+        error_for_denied_creation(api, request, refusal).await
+    } else {
+        refusal.into()
     }
+}
 
+/// Returns the error for a client that may neither generate a data key nor decrypt.
+fn error_for_denied_data_key(
+    request: &RoutedRequest<'_>,
+    refusal: Refusal,
+    body: &Body,
+) -> ApiError {
     match body {
         Body::Complete(bytes) if bytes == FIRST_BODY => ApiError::ObjectStoreDenied,
         // In the next three cases, the intended body is unknown, so the request may be MinIO's
@@ -82,16 +100,16 @@ pub(super) async fn error_after_body(
     }
 }
 
-/// Returns the error for a rejected request whose body doesn't matter.
+/// Returns the error for a client that may not create a key.
 ///
-/// A client that may not create a key gets the usual text only if MinIO can start safely. For that,
-/// the client must be allowed to decrypt, and the key must exist, be enabled, and be of a type that
-/// can generate data keys.
-async fn error_for_any_body(api: &Api, request: &RoutedRequest<'_>, refusal: Refusal) -> ApiError {
-    if !is_denied(request, refusal, Operation::Create) {
-        return refusal.into();
-    }
-
+/// The client gets the usual text only if MinIO can start safely. For that, the client must be
+/// allowed to decrypt, and the key must exist, be enabled, and be of a type that can generate data
+/// keys.
+async fn error_for_denied_creation(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    refusal: Refusal,
+) -> ApiError {
     let Some(name) = KeyName::parse(request.resource()) else {
         return ApiError::CreateDenied;
     };

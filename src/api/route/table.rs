@@ -31,6 +31,12 @@ const KEY_SHARE_BYTES_MAX: usize = 256;
 /// Maximum body size of the import of a secret: 1 MiB of values, and the times of 5,000 versions.
 const SECRET_IMPORT_BYTES_MAX: usize = 1_500_000;
 
+/// Maximum body size of a route that takes no body.
+const NO_BODY: usize = 0;
+
+/// Timeout of a route whose handler may run indefinitely.
+const NO_TIMEOUT: Duration = Duration::ZERO;
+
 /// One entry of the route table.
 #[derive(Debug)]
 pub struct Route {
@@ -60,8 +66,15 @@ pub struct Route {
 impl Route {
     /// Returns whether the KES API has this route. Cluster-only routes require `is_clustered`.
     pub(crate) fn exists(&self, is_clustered: bool) -> bool {
-        (is_clustered || !self.clustered) && !matches!(self.operation, Operation::Secret(_))
+        // The table lists the operations of Vault's KV API only for their policies, timeouts and
+        // metrics.
+        let is_kv_route = matches!(self.operation, Operation::Secret(_));
+        (is_clustered || !self.clustered) && !is_kv_route
     }
+}
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
 }
 
 /// Defines a route with the defaults: it needs a policy, and has a timeout of 15 seconds.
@@ -79,7 +92,7 @@ const fn route(
         access: Access::Authorized,
         clustered: false,
         body_bytes_max,
-        timeout: Duration::from_secs(15),
+        timeout: seconds(15),
         counted: true,
         may_skip_auth: false,
     }
@@ -97,17 +110,19 @@ const fn key_route(
 }
 
 /// Defines a route that concerns the server itself. It doesn't count in the request metrics.
-const fn server_route(
-    operation: Operation,
-    path: &'static str,
-    timeout_s: u64,
-    may_skip_auth: bool,
-) -> Route {
+const fn server_route(operation: Operation, path: &'static str, timeout: Duration) -> Route {
     Route {
-        timeout: Duration::from_secs(timeout_s),
+        timeout,
         counted: false,
-        may_skip_auth,
-        ..route(operation, "GET", path, 0)
+        ..route(operation, "GET", path, NO_BODY)
+    }
+}
+
+/// Defines a [`server_route`] that the configuration may open to unauthenticated clients.
+const fn monitoring_route(operation: Operation, path: &'static str, timeout: Duration) -> Route {
+    Route {
+        may_skip_auth: true,
+        ..server_route(operation, path, timeout)
     }
 }
 
@@ -116,14 +131,14 @@ const fn cluster_route(
     operation: Operation,
     method: &'static str,
     path: &'static str,
-    timeout_s: u64,
+    timeout: Duration,
 ) -> Route {
     Route {
         access: Access::Admin,
         clustered: true,
-        timeout: Duration::from_secs(timeout_s),
+        timeout,
         counted: false,
-        ..route(operation, method, path, 0)
+        ..route(operation, method, path, NO_BODY)
     }
 }
 
@@ -131,7 +146,7 @@ const fn cluster_route(
 const fn member_route(operation: Operation, path: &'static str) -> Route {
     Route {
         body_bytes_max: 4096,
-        ..cluster_route(operation, "POST", path, 120)
+        ..cluster_route(operation, "POST", path, seconds(120))
     }
 }
 
@@ -151,14 +166,10 @@ const fn policy_route(
 
 /// Defines the policy path, the timeout and the metrics of an operation of the KV API.
 const fn secret_route(right: SecretRight, method: &'static str) -> Route {
-    route(Operation::Secret(right), method, right.path(), 0)
+    route(Operation::Secret(right), method, right.path(), NO_BODY)
 }
 
 /// All routes. The most frequently called ones come first, and those of the KV API last.
-///
-/// The last argument of [`route()`], [`key_route`] and [`policy_route`] is the maximum body size in
-/// bytes, and that of [`cluster_route`] is the timeout in seconds. [`server_route`] takes the
-/// timeout in seconds, and whether the configuration may open the route to unauthenticated clients.
 pub(crate) static ROUTES: [Route; 83] = [
     key_route(
         keswick_keys::Operation::Decrypt,
@@ -168,12 +179,12 @@ pub(crate) static ROUTES: [Route; 83] = [
     key_route(keswick_keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Hmac, "PUT", BODY_BYTES_MAX),
-    key_route(keswick_keys::Operation::Describe, "GET", 0),
-    key_route(keswick_keys::Operation::Create, "PUT", 0),
+    key_route(keswick_keys::Operation::Describe, "GET", NO_BODY),
+    key_route(keswick_keys::Operation::Create, "PUT", NO_BODY),
     key_route(keswick_keys::Operation::Import, "PUT", BODY_BYTES_MAX),
-    key_route(keswick_keys::Operation::List, "GET", 0),
-    key_route(keswick_keys::Operation::Delete, "DELETE", 0),
-    key_route(keswick_keys::Operation::Rotate, "PUT", 0),
+    key_route(keswick_keys::Operation::List, "GET", NO_BODY),
+    key_route(keswick_keys::Operation::Delete, "DELETE", NO_BODY),
+    key_route(keswick_keys::Operation::Rotate, "PUT", NO_BODY),
     key_route(
         keswick_keys::Operation::Rewrap,
         "POST",
@@ -185,7 +196,7 @@ pub(crate) static ROUTES: [Route; 83] = [
     key_route(keswick_keys::Operation::Remove, "PUT", CHANGE_BYTES_MAX),
     key_route(keswick_keys::Operation::Restore, "PUT", CHANGE_BYTES_MAX),
     key_route(keswick_keys::Operation::Purge, "PUT", CHANGE_BYTES_MAX),
-    key_route(keswick_keys::Operation::ListDeleted, "GET", 0),
+    key_route(keswick_keys::Operation::ListDeleted, "GET", NO_BODY),
     key_route(keswick_keys::Operation::Edit, "PUT", EDIT_BYTES_MAX),
     key_route(keswick_keys::Operation::Sign, "PUT", BODY_BYTES_MAX),
     key_route(
@@ -204,38 +215,52 @@ pub(crate) static ROUTES: [Route; 83] = [
     },
     Route {
         access: Access::Public,
-        ..server_route(Operation::Version, routes::VERSION, 10, false)
+        ..server_route(Operation::Version, routes::VERSION, seconds(10))
     },
     Route {
         access: Access::Public,
-        ..server_route(Operation::Live, routes::LIVE, 10, true)
+        ..monitoring_route(Operation::Live, routes::LIVE, seconds(10))
     },
-    server_route(Operation::Ready, routes::READY, 15, true),
-    server_route(Operation::Status, routes::STATUS, 15, true),
-    server_route(Operation::Metrics, routes::METRICS, 15, true),
-    server_route(Operation::ListRoutes, routes::API, 10, true),
-    server_route(Operation::Diagnose, routes::DIAGNOSE, 15, false),
+    monitoring_route(Operation::Ready, routes::READY, seconds(15)),
+    monitoring_route(Operation::Status, routes::STATUS, seconds(15)),
+    monitoring_route(Operation::Metrics, routes::METRICS, seconds(15)),
+    monitoring_route(Operation::ListRoutes, routes::API, seconds(10)),
+    server_route(Operation::Diagnose, routes::DIAGNOSE, seconds(15)),
     Route {
         access: Access::Admin,
-        ..server_route(Operation::SupportBundle, routes::DIAGNOSE_BUNDLE, 15, false)
+        ..server_route(
+            Operation::SupportBundle,
+            routes::DIAGNOSE_BUNDLE,
+            seconds(15),
+        )
     },
-    route(Operation::DescribePolicy, "GET", routes::POLICY_DESCRIBE, 0),
-    route(Operation::ReadPolicy, "GET", routes::POLICY_READ, 0),
-    route(Operation::ListPolicies, "GET", routes::POLICY_LIST, 0),
+    route(
+        Operation::DescribePolicy,
+        "GET",
+        routes::POLICY_DESCRIBE,
+        NO_BODY,
+    ),
+    route(Operation::ReadPolicy, "GET", routes::POLICY_READ, NO_BODY),
+    route(Operation::ListPolicies, "GET", routes::POLICY_LIST, NO_BODY),
     route(
         Operation::DescribeIdentity,
         "GET",
         routes::IDENTITY_DESCRIBE,
-        0,
+        NO_BODY,
     ),
-    route(Operation::ListIdentities, "GET", routes::IDENTITY_LIST, 0),
+    route(
+        Operation::ListIdentities,
+        "GET",
+        routes::IDENTITY_LIST,
+        NO_BODY,
+    ),
     Route {
         access: Access::Identified,
         ..route(
             Operation::DescribeSelf,
             "GET",
             routes::IDENTITY_SELF_DESCRIBE,
-            0,
+            NO_BODY,
         )
     },
     Route {
@@ -245,38 +270,42 @@ pub(crate) static ROUTES: [Route; 83] = [
         ..server_route(
             Operation::ChangeAwsSecrets,
             routes::IDENTITY_AWS_SECRETS,
-            60,
-            false,
+            seconds(60),
         )
     },
-    server_route(Operation::ErrorLog, routes::LOG_ERROR, 0, false),
-    server_route(Operation::AuditLog, routes::LOG_AUDIT, 0, false),
+    server_route(Operation::ErrorLog, routes::LOG_ERROR, NO_TIMEOUT),
+    server_route(Operation::AuditLog, routes::LOG_AUDIT, NO_TIMEOUT),
     Route {
         method: "POST",
         access: Access::Admin,
         body_bytes_max: CHANGE_BYTES_MAX,
-        ..server_route(Operation::SearchAuditLog, routes::LOG_SEARCH, 15, false)
+        ..server_route(Operation::SearchAuditLog, routes::LOG_SEARCH, seconds(15))
     },
     Route {
         method: "PUT",
         access: Access::Admin,
         body_bytes_max: 4096,
-        ..server_route(Operation::LogLevel, routes::LOG_LEVEL, 15, false)
+        ..server_route(Operation::LogLevel, routes::LOG_LEVEL, seconds(15))
     },
     Route {
         method: "POST",
         access: Access::Admin,
-        ..server_route(Operation::Reload, routes::RELOAD, 60, false)
+        ..server_route(Operation::Reload, routes::RELOAD, seconds(60))
     },
     Route {
         access: Access::Authorized,
-        ..cluster_route(Operation::ClusterStatus, "GET", routes::CLUSTER_STATUS, 15)
+        ..cluster_route(
+            Operation::ClusterStatus,
+            "GET",
+            routes::CLUSTER_STATUS,
+            seconds(15),
+        )
     },
     cluster_route(
         Operation::BootstrapCluster,
         "POST",
         routes::CLUSTER_BOOTSTRAP,
-        60,
+        seconds(60),
     ),
     member_route(Operation::JoinCluster, routes::CLUSTER_JOIN),
     member_route(Operation::PromoteMember, routes::CLUSTER_PROMOTE),
@@ -286,7 +315,7 @@ pub(crate) static ROUTES: [Route; 83] = [
         Operation::ReplaceMember,
         "POST",
         routes::CLUSTER_REPLACE,
-        120,
+        seconds(120),
     ),
     Route {
         access: Access::ConfiguredAdmin,
@@ -296,37 +325,47 @@ pub(crate) static ROUTES: [Route; 83] = [
         Operation::EraseDeletedKeys,
         "POST",
         routes::CLUSTER_ERASE,
-        120,
+        seconds(120),
     ),
-    cluster_route(Operation::DemoteMember, "POST", routes::CLUSTER_DEMOTE, 120),
+    cluster_route(
+        Operation::DemoteMember,
+        "POST",
+        routes::CLUSTER_DEMOTE,
+        seconds(120),
+    ),
     cluster_route(
         Operation::TransferLeadership,
         "POST",
         routes::CLUSTER_TRANSFER_LEADERSHIP,
-        120,
+        seconds(120),
     ),
     cluster_route(
         Operation::EndTakeover,
         "POST",
         routes::CLUSTER_END_TAKEOVER,
-        120,
+        seconds(120),
     ),
     cluster_route(
         Operation::AddEssentialKey,
         "POST",
         routes::CLUSTER_ESSENTIAL_KEY_ADD,
-        120,
+        seconds(120),
     ),
     member_route(
         Operation::RemoveEssentialKey,
         routes::CLUSTER_ESSENTIAL_KEY_REMOVE,
     ),
-    cluster_route(Operation::SaveSnapshot, "GET", routes::CLUSTER_SNAPSHOT, 60),
+    cluster_route(
+        Operation::SaveSnapshot,
+        "GET",
+        routes::CLUSTER_SNAPSHOT,
+        seconds(60),
+    ),
     cluster_route(
         Operation::SaveSnapshotAlone,
         "GET",
         routes::CLUSTER_SNAPSHOT_ALONE,
-        60,
+        seconds(60),
     ),
     Route {
         body_bytes_max: SNAPSHOT_HEAD_BYTES,
@@ -334,7 +373,7 @@ pub(crate) static ROUTES: [Route; 83] = [
             Operation::InspectSnapshot,
             "POST",
             routes::CLUSTER_SNAPSHOT_INSPECT,
-            15,
+            seconds(15),
         )
     },
     Route {
@@ -343,7 +382,7 @@ pub(crate) static ROUTES: [Route; 83] = [
             Operation::ListBackup,
             "GET",
             routes::CLUSTER_BACKUP_LIST,
-            30,
+            seconds(30),
         )
     },
     Route {
@@ -352,7 +391,7 @@ pub(crate) static ROUTES: [Route; 83] = [
             Operation::FetchBackup,
             "GET",
             routes::CLUSTER_BACKUP_FETCH,
-            60,
+            seconds(60),
         )
     },
     Route {
@@ -361,7 +400,7 @@ pub(crate) static ROUTES: [Route; 83] = [
             Operation::BeginRestore,
             "POST",
             routes::CLUSTER_RESTORE_BEGIN,
-            15,
+            seconds(15),
         )
     },
     Route {
@@ -370,7 +409,7 @@ pub(crate) static ROUTES: [Route; 83] = [
             Operation::RestoreData,
             "PUT",
             routes::CLUSTER_RESTORE_DATA,
-            15,
+            seconds(15),
         )
     },
     Route {
@@ -379,40 +418,55 @@ pub(crate) static ROUTES: [Route; 83] = [
             Operation::CommitRestore,
             "POST",
             routes::CLUSTER_RESTORE_COMMIT,
-            30 * 60,
+            seconds(30 * 60),
         )
     },
     cluster_route(
         Operation::BeginMerge,
         "POST",
         routes::CLUSTER_MERGE_BEGIN,
-        15,
+        seconds(15),
     ),
     cluster_route(
         Operation::CompareMerge,
         "POST",
         routes::CLUSTER_MERGE_COMPARE,
-        30 * 60,
+        seconds(30 * 60),
     ),
     cluster_route(
         Operation::CommitMerge,
         "POST",
         routes::CLUSTER_MERGE_COMMIT,
-        30 * 60,
+        seconds(30 * 60),
     ),
     cluster_route(
         Operation::RotateRootKey,
         "POST",
         routes::CLUSTER_ROOT_KEY_ROTATE,
-        30 * 60,
+        seconds(30 * 60),
     ),
-    cluster_route(Operation::Migrate, "POST", routes::CLUSTER_MIGRATE, 60),
-    cluster_route(Operation::RaiseLevel, "POST", routes::CLUSTER_UPGRADE, 15),
+    cluster_route(
+        Operation::Migrate,
+        "POST",
+        routes::CLUSTER_MIGRATE,
+        seconds(60),
+    ),
+    cluster_route(
+        Operation::RaiseLevel,
+        "POST",
+        routes::CLUSTER_UPGRADE,
+        seconds(15),
+    ),
     // This route needs no permission, because the key share itself is the credential.
     Route {
         access: Access::Identified,
         body_bytes_max: KEY_SHARE_BYTES_MAX,
-        ..cluster_route(Operation::Unseal, "POST", routes::CLUSTER_UNSEAL, 15)
+        ..cluster_route(
+            Operation::Unseal,
+            "POST",
+            routes::CLUSTER_UNSEAL,
+            seconds(15),
+        )
     },
     policy_route(
         Operation::WritePolicy,
@@ -426,26 +480,41 @@ pub(crate) static ROUTES: [Route; 83] = [
         routes::POLICY_ASSIGN,
         ASSIGN_BODY_BYTES_MAX,
     ),
-    policy_route(Operation::DeletePolicy, "DELETE", routes::POLICY_DELETE, 0),
+    policy_route(
+        Operation::DeletePolicy,
+        "DELETE",
+        routes::POLICY_DELETE,
+        NO_BODY,
+    ),
     policy_route(
         Operation::DeleteIdentity,
         "DELETE",
         routes::IDENTITY_DELETE,
-        0,
+        NO_BODY,
     ),
-    cluster_route(Operation::ListSecrets, "GET", routes::CLUSTER_KV_LIST, 15),
+    cluster_route(
+        Operation::ListSecrets,
+        "GET",
+        routes::CLUSTER_KV_LIST,
+        seconds(15),
+    ),
     Route {
         body_bytes_max: CHANGE_BYTES_MAX,
         ..cluster_route(
             Operation::RestoreSecret,
             "POST",
             routes::CLUSTER_KV_RESTORE,
-            15,
+            seconds(15),
         )
     },
     Route {
         body_bytes_max: CHANGE_BYTES_MAX,
-        ..cluster_route(Operation::PurgeSecret, "POST", routes::CLUSTER_KV_PURGE, 25)
+        ..cluster_route(
+            Operation::PurgeSecret,
+            "POST",
+            routes::CLUSTER_KV_PURGE,
+            seconds(25),
+        )
     },
     Route {
         body_bytes_max: SECRET_IMPORT_BYTES_MAX,
@@ -453,7 +522,7 @@ pub(crate) static ROUTES: [Route; 83] = [
             Operation::ImportSecret,
             "POST",
             routes::CLUSTER_KV_IMPORT,
-            15,
+            seconds(15),
         )
     },
     secret_route(SecretRight::Read, "GET"),
@@ -464,7 +533,9 @@ pub(crate) static ROUTES: [Route; 83] = [
 
 /// Returns the routes of the KES API, from which a test generates the OpenAPI description.
 pub fn kes_routes() -> &'static [Route] {
-    &ROUTES[..ROUTES.len() - SecretRight::ALL.len()]
+    // The table ends with the routes of Vault's KV API, one for each right.
+    let kv_routes = SecretRight::ALL.len();
+    &ROUTES[..ROUTES.len() - kv_routes]
 }
 
 /// Returns the metrics descriptor for each route, in table order.

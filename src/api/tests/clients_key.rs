@@ -32,31 +32,32 @@ async fn a_clients_key_created_by_a_client_cannot_authenticate_the_admin() {
     let (admin, client) = (identity(1), identity(2));
     let store = Arc::new(MemoryStore::new());
     let policy = (&client, KEY_RULES, &[][..]);
-    let before = TestApi::new(store.clone(), AwsSettings::default(), &admin, policy);
 
-    // `before` treats each key as an ordinary one, so the client can derive anyone's secret from
-    // it. `after` is the same server once the key has been configured as the clients key.
-    for (creator, key) in [(&client, "planted"), (&admin, "proper")] {
-        before.create(creator, key).await;
-        let after = TestApi::new(store.clone(), with_key(key), &admin, policy);
-        let list = async |caller: &Identity| {
-            let secret = before
-                .aws_secret(&client, key, caller.as_str())
-                .await
-                .expect("a secret");
-            after.aws(caller.as_str(), &secret, "ListKeys", "{}").await
-        };
-        // Clients with a secret from the existing key can still log in.
-        assert_eq!(list(&client).await.0, 200, "{key}");
+    // This server has no clients key, so the client can derive anyone's secret from any key.
+    let unconfigured = TestApi::new(store.clone(), AwsSettings::default(), &admin, policy);
+    // Sends an AWS request to `server` as `signer`, with a secret that the client has derived.
+    let sign_as = async |signer: &Identity, key: &str, server: &TestApi| {
+        let secret = unconfigured
+            .aws_secret(&client, key, signer.as_str())
+            .await
+            .expect("a secret");
+        server.aws(signer.as_str(), &secret, "ListKeys", "{}").await
+    };
 
-        // The admin's secret is accepted only if the admin has created the key.
-        let (status, text) = list(&admin).await;
-        assert_eq!(status == 200, key == "proper", "{key}: {text}");
-        assert!(
-            status == 200 || text.contains("'aws_kms.clients_key' is replaced"),
-            "{text}"
-        );
-    }
+    // A key that the client has created becomes the clients key. It authenticates only clients.
+    unconfigured.create(&client, "planted").await;
+    let server = TestApi::new(store.clone(), with_key("planted"), &admin, policy);
+    assert_eq!(sign_as(&client, "planted", &server).await.0, 200);
+    let (status, text) = sign_as(&admin, "planted", &server).await;
+    assert_ne!(status, 200, "{text}");
+    assert!(text.contains("'aws_kms.clients_key' is replaced"), "{text}");
+
+    // A key that the admin has created authenticates the admin too.
+    unconfigured.create(&admin, "proper").await;
+    let server = TestApi::new(store, with_key("proper"), &admin, policy);
+    assert_eq!(sign_as(&client, "proper", &server).await.0, 200);
+    let (status, text) = sign_as(&admin, "proper", &server).await;
+    assert_eq!(status, 200, "{text}");
 }
 
 #[tokio::test]
@@ -105,6 +106,7 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
             assert_eq!(status, 403, "{operation} {text}");
         }
         assert_ne!(send(&client, "usual").await.0, 403, "{operation}");
+        // Skip the deletion by the admin, which would remove the key that is being tested.
         if operation != "delete" {
             assert_ne!(send(&admin, "s3-clients").await.0, 403, "{operation}");
         }

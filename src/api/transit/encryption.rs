@@ -14,7 +14,7 @@ use keswick_keys::{
 use keswick_keystore::StoreError;
 use keswick_wire::transit::{
     BatchResult, TransitQuery, TransitRequest, ciphertext_response, parse_crypto_request,
-    plaintext_response,
+    plaintext_response, weak,
 };
 
 use super::route::TransitOperation;
@@ -125,13 +125,16 @@ pub(super) async fn data_key(
     }
 
     let requested = requested_version(&body)?;
-    // `None` if the field is missing, and `Some(None)` if it is not a valid number.
-    let bits = body.bits.map(|bits| bits.0);
+    let invalid_bits = || invalid_request("invalid bit length");
+    let bits = match body.bits {
+        Some(weak::Unsigned(number)) => number.ok_or_else(invalid_bits)?,
+        None => 256,
+    };
     let (context, query) = context_of(body, NO_VERSION);
 
     let (plaintext, ciphertext) = match bits {
-        // 256 bits is the default, and the only length that the KES API generates.
-        None | Some(Some(256)) => {
+        // This is the only length that the KES API generates.
+        256 => {
             let generate = Transit(Generate { context }, query);
             let key = api
                 .keys()
@@ -139,7 +142,9 @@ pub(super) async fn data_key(
                 .await?;
             (SecretBytes::new(key.plaintext.to_vec()), key.ciphertext)
         }
-        Some(Some(bits @ (128 | 512))) => {
+        // Generate other lengths here, and encrypt them. The permission to generate a data key
+        // covers that encryption, because the client doesn't choose the plaintext.
+        128 | 512 => {
             let plaintext = random_bytes(bits / 8)?;
             let encrypt = Encrypt {
                 plaintext: plaintext.clone(),
@@ -152,7 +157,7 @@ pub(super) async fn data_key(
                 .await?;
             (plaintext, encrypted.ciphertext)
         }
-        Some(_) => return Err(invalid_request("invalid bit length")),
+        _ => return Err(invalid_bits()),
     };
     check_version(api, request, requested, &ciphertext)?;
 
@@ -303,14 +308,15 @@ fn check_version(
         return Ok(());
     }
 
-    // During a rotation, all nodes have the new version before any of them reports it to a client.
-    // If this node has the requested version but doesn't encrypt with it yet, return a temporary
-    // error, so that the client retries.
-    let stage = api
-        .cluster
-        .as_ref()
-        .and_then(|cluster| cluster.version_stage(request.resource(), requested));
-    if requested > latest && stage.is_some() {
+    // During a rotation, another node may report the new version to a client before this node
+    // encrypts with it. This node has already stored the version by then. Return a temporary error
+    // in that case, so that the client retries.
+    let has_requested_version = api.cluster.as_ref().is_some_and(|cluster| {
+        cluster
+            .version_stage(request.resource(), requested)
+            .is_some()
+    });
+    if requested > latest && has_requested_version {
         let source = "this node does not encrypt with the new key version yet".into();
         return Err(KeyError::store(
             StoreCall::Get,

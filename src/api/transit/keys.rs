@@ -29,6 +29,9 @@ use crate::request::routed_request::RoutedRequest;
 
 const SECONDS_PER_HOUR: u64 = 3600;
 
+/// Rotation period, in hours, that turns scheduled rotation off.
+const NO_ROTATION: u32 = 0;
+
 const DERIVED_WARNING: &str = "'derived' is not stored: every key binds a ciphertext to its \
                                context, but no key requires a context";
 
@@ -73,21 +76,7 @@ pub(super) async fn create(
         _ => Cipher::preferred(),
     };
 
-    if settings.convergent_encryption == Some(true) {
-        return Err(invalid_request("convergent encryption is not supported"));
-    }
-    if settings
-        .min_decryption_version
-        .is_some_and(|version| version > 1)
-    {
-        return Err(invalid_request(VERSIONS_ONE_BY_ONE));
-    }
-
-    let edit = KeyEdit {
-        rotate_every: check_settings(&settings)?.filter(|hours| *hours > 0),
-        is_protected: (settings.deletion_allowed == Some(false)).then_some(true),
-        ..KeyEdit::default()
-    };
+    let edit = initial_settings(&settings)?;
     permission.check_deny_rules(api.guard(), &edit)?;
 
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
@@ -107,17 +96,14 @@ pub(super) async fn create(
         }
     };
 
-    let exists = match &creation {
-        Ok(_) => false,
-        Err(error) => key_already_existed(api, request, signing_type, error).await?,
-    };
-    if exists {
+    if let Err(error) = creation {
+        if !key_already_existed(api, request, signing_type, &error).await? {
+            return Err(error.into());
+        }
         request
             .common
             .add_detail("unchanged", Detail::text("the key exists"));
         warnings.push("the key already existed, and its settings are unchanged".to_owned());
-    } else {
-        creation?;
     }
 
     let data = describe_after_change(api, describe)
@@ -136,6 +122,29 @@ pub(super) async fn create(
 
     let id = &request.common.info.trace.request;
     Ok(Reply::json(data_response(id, &data, &warnings)))
+}
+
+/// Validates the `settings` of a new key, and returns its rotation period and deletion protection.
+fn initial_settings(settings: &TransitKeySettings) -> Result<KeyEdit, ApiError> {
+    if settings.convergent_encryption == Some(true) {
+        return Err(invalid_request("convergent encryption is not supported"));
+    }
+    if settings
+        .min_decryption_version
+        .is_some_and(|version| version > 1)
+    {
+        return Err(invalid_request(VERSIONS_ONE_BY_ONE));
+    }
+    check_settings(settings)?;
+
+    // A new key has neither a rotation schedule nor a protection, so set only what is turned on.
+    let rotate_every = rotation_hours(settings)?.filter(|hours| *hours != NO_ROTATION);
+    let forbids_deletion = settings.deletion_allowed == Some(false);
+    Ok(KeyEdit {
+        rotate_every,
+        is_protected: forbids_deletion.then_some(true),
+        ..KeyEdit::default()
+    })
 }
 
 /// Returns the cipher for Vault's name of a key type.
@@ -209,24 +218,18 @@ pub(super) async fn configure(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Configure>::of(&request.common)?;
     let settings: TransitKeySettings = settings(body)?;
+    check_settings(&settings)?;
     let requested = Configure {
-        every: check_settings(&settings)?,
+        every: rotation_hours(&settings)?,
         is_protected: settings.deletion_allowed.map(|is_allowed| !is_allowed),
     };
 
-    let requests_no_change = requested.every.is_none() && requested.is_protected.is_none();
-    let allows_deletion = requested.is_protected == Some(false);
-
-    // To delete a key, Ceph 18 and 19 first send a request that only allows the deletion. They
-    // continue only if the response is empty, as it was in older releases of Vault. Other clients
-    // read the key from the response. Unlike Ceph, they send a user agent.
-    let is_ceph = allows_deletion && requested.every.is_none() && !has_user_agent(request.head);
-
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
+
     // Read the key to check a requested minimum version. Also read it if the request changes
     // nothing, because no later step would notice that the key is missing.
-    if settings.min_decryption_version.is_some() || requests_no_change {
+    if settings.min_decryption_version.is_some() || changes_nothing(requested) {
         let key = api.keys().describe_before_change(&permission).await?;
         check_min_decryption_version(settings.min_decryption_version, key.as_ref())?;
         if key.is_none() {
@@ -234,20 +237,21 @@ pub(super) async fn configure(
         }
     }
 
-    let needed = api.keys().needed_settings(&permission, requested).await?;
-    let may_stay_protected = needed.is_none() && allows_deletion;
-    let change = match needed {
-        // This is the requested change, except that it doesn't turn off what is already off.
-        Some(needed) => needed,
+    // Compare the request with the key's current settings. Tools turn off rotation and protection
+    // by default, and a keystore that can't store these settings would reject such a change.
+    let change = match api.keys().needed_settings(&permission, requested).await? {
+        Some(without_redundant_settings) => without_redundant_settings,
         // This edge server may not read the current settings, so it leaves the protection as it is.
-        None if allows_deletion => Configure {
-            is_protected: None,
-            ..requested
-        },
+        None if allows_deletion(requested) => {
+            warnings.push(PROTECTION_WARNING.to_owned());
+            Configure {
+                is_protected: None,
+                ..requested
+            }
+        }
         None => requested,
     };
-
-    if change.every.is_some() || change.is_protected.is_some() {
+    if !changes_nothing(change) {
         let edit = KeyEdit {
             is_protected: change.is_protected,
             ..KeyEdit::default()
@@ -256,20 +260,33 @@ pub(super) async fn configure(
         api.keys().change(permission, change).await?;
     }
 
-    if is_ceph {
+    if is_ceph_preparing_deletion(request.head, requested) {
         return Ok(no_content());
     }
 
-    let data = describe_after_change(api, describe).await;
-    if may_stay_protected {
-        warnings.push(PROTECTION_WARNING.to_owned());
-    }
+    let data = describe_after_change(api, describe)
+        .await
+        .unwrap_or_default();
     let id = &request.common.info.trace.request;
-    Ok(Reply::json(data_response(
-        id,
-        &data.unwrap_or_default(),
-        &warnings,
-    )))
+    Ok(Reply::json(data_response(id, &data, &warnings)))
+}
+
+fn changes_nothing(change: Configure) -> bool {
+    change.every.is_none() && change.is_protected.is_none()
+}
+
+fn allows_deletion(change: Configure) -> bool {
+    change.is_protected == Some(false)
+}
+
+/// Returns whether the request comes from Ceph 18 or 19, which needs an empty response.
+///
+/// To delete a key, Ceph first sends a request that only allows the deletion. It continues only if
+/// the response is empty, as it was in older releases of Vault. Other clients read the key from the
+/// response. Unlike Ceph, they send a user agent.
+fn is_ceph_preparing_deletion(head: &RequestHead<'_>, requested: Configure) -> bool {
+    let keeps_rotation_period = requested.every.is_none();
+    allows_deletion(requested) && keeps_rotation_period && !has_user_agent(head)
 }
 
 /// Returns whether the original client has sent a user agent.
@@ -316,19 +333,21 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     let permission = Permission::<List>::of(&request.common)?;
     let after = parameter(request.head.query, "after").unwrap_or_default();
     let listing = api.keys().list_allowed(permission, after).await?;
+    let is_complete = listing.continue_at.is_empty();
     let mut names = listing.names;
 
-    let limit = parameter(request.head.query, "limit").and_then(|limit| limit.parse().ok());
     // As in OpenBao, 0 means no limit.
-    match limit.filter(|limit: &usize| *limit > 0) {
-        Some(limit) if limit <= names.len() => names.truncate(limit),
-        // The listing is complete.
-        _ if listing.continue_at.is_empty() => {}
-        _ => {
-            return Err(invalid_request(
-                "there are too many keys for one response; use the parameters 'limit' and 'after'",
-            ));
-        }
+    let limit = parameter(request.head.query, "limit")
+        .and_then(|limit| limit.parse::<usize>().ok())
+        .filter(|limit| *limit > 0);
+    if let Some(limit) = limit
+        && limit <= names.len()
+    {
+        names.truncate(limit);
+    } else if !is_complete {
+        return Err(invalid_request(
+            "there are too many keys for one response; use the parameters 'limit' and 'after'",
+        ));
     }
 
     // Vault responds to an empty listing with 404.
@@ -345,9 +364,10 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     .await
 }
 
-/// Returns a replacement for `path`, which lists all keys, if the client may list only some keys.
-/// The replacement is the path of the first pattern that the client may list, and the request is
-/// authorized and audited under it. Returns `None` if the client may list all keys, or none.
+/// Returns the path under which to authorize and audit a listing by a client that may list only
+/// some keys. That is the path of the first pattern that the client may list.
+///
+/// `path` is the path that lists all keys. Returns `None` if the client may list all keys, or none.
 pub(super) async fn allowed_listing(api: &Api, peer: &Peer, path: &str) -> Option<String> {
     let identity = peer.identity.as_ref().ok()?;
     if api.guard().policy_allows(identity, path) {
@@ -375,9 +395,8 @@ async fn describe_after_change(
     Some(key_data(&key))
 }
 
-/// Validates key settings and returns the rotation period in hours, if one is set. Rejects
-/// unsupported features instead of silently ignoring them.
-fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError> {
+/// Rejects unsupported features instead of silently ignoring them.
+fn check_settings(settings: &TransitKeySettings) -> Result<(), ApiError> {
     if settings.exportable == Some(true) || settings.allow_plaintext_backup == Some(true) {
         return Err(invalid_request("keys cannot be exported"));
     }
@@ -389,10 +408,15 @@ fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError
     {
         return Err(invalid_request(VERSIONS_ONE_BY_ONE));
     }
+    Ok(())
+}
 
+/// Returns the requested rotation period in hours, which may be [`NO_ROTATION`]. Returns `None` if
+/// the request has no period.
+fn rotation_hours(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError> {
     match settings.auto_rotate_period {
         None => Ok(None),
-        Some(0) => Ok(Some(0)),
+        Some(0) => Ok(Some(NO_ROTATION)),
         Some(seconds) if seconds >= SECONDS_PER_HOUR => u32::try_from(seconds / SECONDS_PER_HOUR)
             .map(Some)
             .map_err(|_| invalid_request("auto rotate period is too long")),
@@ -480,7 +504,7 @@ mod tests {
     #[test]
     fn periods_are_at_least_an_hour() {
         let hours = |seconds| {
-            check_settings(&TransitKeySettings {
+            rotation_hours(&TransitKeySettings {
                 auto_rotate_period: Some(seconds),
                 ..TransitKeySettings::default()
             })
@@ -507,6 +531,7 @@ mod tests {
         }
         let harmless = r#"{"derived":true,"exportable":false,"min_decryption_version":1}"#;
         let harmless = serde_json::from_str(harmless).expect("settings");
-        assert!(matches!(check_settings(&harmless), Ok(None)));
+        assert!(check_settings(&harmless).is_ok());
+        assert!(matches!(rotation_hours(&harmless), Ok(None)));
     }
 }

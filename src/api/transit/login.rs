@@ -1,6 +1,14 @@
-//! Vault login and token endpoints. A token is an API key, a [`ChildToken`] that an API key has
-//! signed, a login token that a server has signed, or a placeholder for the connection's client
-//! certificate. The server therefore stores no tokens. Only child tokens and login tokens expire.
+//! Vault login and token endpoints.
+//!
+//! The server stores no tokens. A token is one of these:
+//!
+//! * An API key, which never expires. An AppRole login returns it.
+//! * A placeholder for the connection's client certificate, which never expires either. A
+//!   certificate login returns it.
+//! * A [`ChildToken`], which an API key has signed, and which expires.
+//! * A *login token*, which a server has signed, and which expires. Only a login with a JWT returns
+//!   it. Its rights and lifetime come from the *role* that the client has chosen among those in the
+//!   configuration.
 
 use keswick_access::Refusal;
 use keswick_base::clock::Timestamp;
@@ -20,16 +28,20 @@ use crate::message::reply::Reply;
 use crate::request::dispatch::PERMISSION_AGE_MAX;
 use crate::request::routed_request::RoutedRequest;
 
-/// Default and maximum lifetime of a child token, in seconds. Logins report this lifetime too, and
-/// clients then log in again, although their tokens never expire.
+/// Default and maximum lifetime of a child token, in seconds. AppRole and certificate logins report
+/// this lifetime too, although their tokens never expire.
 const TOKEN_LEASE_SECONDS: u64 = 32 * 24 * 3600;
 
-/// Remaining lifetime at or below which the renewal of a login token is refused. RustFS renews at
-/// half of the lifetime, logs in again only after a refusal, and stops working when 30 s are left.
+/// Remaining lifetime at or below which the renewal of a login token is refused, which makes the
+/// client log in again.
+///
+/// The object store RustFS renews after half of the remaining lifetime, and stops working when 30 s
+/// are left. It must therefore be refused while more than 2 × 30 s are left. 5 s are a margin.
 const REFUSED_RENEWAL_SECONDS: u64 = 65;
 
 /// Renewals are refused only for roles whose `ttl` is at least this many seconds. OpenBao's agent
-/// renews a token right after its login, so with a shorter `ttl` even that renewal could fail.
+/// renews a token right after its login, and that renewal must succeed. This value leaves it 15 s
+/// until [`REFUSED_RENEWAL_SECONDS`] applies.
 const REFUSED_RENEWAL_TTL_MIN: u64 = 80;
 
 /// Placeholder token for a client that authenticates with its certificate.
@@ -58,27 +70,30 @@ pub(super) fn not_revocable(request: &RoutedRequest<'_>) -> ApiError {
 ///
 /// A token that is blank or not UTF-8 is returned as an empty text. Otherwise a client that has
 /// failed to read its token would act with the rights of its certificate.
-pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
-    // Some clients send an empty token header in addition to the real one, or use
-    // `Authorization: Bearer` instead.
-    let [first, second] = headers.values("x-vault-token");
-    let bearer = || {
-        let value = headers.last("authorization")?;
-        if value == b"Bearer" {
-            Some(&b""[..])
-        } else {
-            value.strip_prefix(b"Bearer ")
-        }
-    };
-
-    // Use an empty token header only if the request has no other token.
-    let nonempty = first
+pub(super) fn vault_token(headers: &dyn Headers) -> Option<&str> {
+    // Some clients send an empty token header in addition to the real one.
+    let [first_header, second_header] = headers.values("x-vault-token");
+    let nonempty_header = first_header
         .into_iter()
-        .chain(second)
+        .chain(second_header)
         .find(|token| !token.is_empty());
-    let token = nonempty.or_else(bearer).or(first)?;
+
+    // Prefer a token header with a value, then a bearer token, and then an empty token header.
+    let token = nonempty_header
+        .or_else(|| bearer_token(headers))
+        .or(first_header)?;
     let token = std::str::from_utf8(token).unwrap_or_default();
     (token != CERTIFICATE_TOKEN).then_some(token)
+}
+
+/// Returns the token in the header `Authorization: Bearer`, which may be empty.
+fn bearer_token(headers: &dyn Headers) -> Option<&[u8]> {
+    let value = headers.last("authorization")?;
+    if value == b"Bearer" {
+        Some(&b""[..])
+    } else {
+        value.strip_prefix(b"Bearer ")
+    }
 }
 
 /// Verifies a login token again if its request has waited, because a reload may have changed the
@@ -87,9 +102,9 @@ pub(super) fn check_login_after_delay(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<(), Refusal> {
-    let is_login =
+    let has_login_token =
         request.common.is_authorized() && request.common.identity().login_role().is_some();
-    if is_login && request.head.received.elapsed() > PERMISSION_AGE_MAX {
+    if has_login_token && request.head.received.elapsed() > PERMISSION_AGE_MAX {
         api.routes
             .load()
             .logins
@@ -130,11 +145,11 @@ pub(super) async fn approle_login(
 pub(super) async fn renew(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let reply = confirm_token(api, request).await?;
 
-    let ttl = api.routes.load().logins.ttl_of(request.common.identity());
-    let left = expiry(api, current_token(request)).map(seconds_until);
-    if ttl.is_some_and(|ttl| ttl >= REFUSED_RENEWAL_TTL_MIN)
-        && left.is_some_and(|left| left <= REFUSED_RENEWAL_SECONDS)
-    {
+    let role_ttl = api.routes.load().logins.ttl_of(request.common.identity());
+    let may_refuse_renewal = role_ttl.is_some_and(|ttl| ttl >= REFUSED_RENEWAL_TTL_MIN);
+    let expires_soon = expiry(api, current_token(request))
+        .is_some_and(|expires_at| seconds_until(expires_at) <= REFUSED_RENEWAL_SECONDS);
+    if may_refuse_renewal && expires_soon {
         return Err(invalid_request(
             "this token expires soon, and cannot be extended; log in again",
         ));
@@ -177,15 +192,16 @@ pub(super) async fn create_token(
         return Ok(token_reply(api, request, child.expose(), identity));
     }
 
-    // A client with a certificate or a child token gets its current token back. The placeholder for
-    // a certificate grants nothing on its own, and a child token is acceptable if it expires within
-    // the requested lifetime.
+    // No other token can sign a child, so the client can only get its current token back.
     match ChildToken::verify(parent) {
         Some(child) if seconds_until(child.expires_at) > seconds => Err(invalid_request(
             "a child token cannot create a token that expires earlier; use the API key as the \
              token",
         )),
-        _ => Ok(token_reply(api, request, parent, identity)),
+        // This child token expires within the requested lifetime anyway.
+        Some(_) => Ok(token_reply(api, request, parent, identity)),
+        // The placeholder for a certificate needs no expiry, because it grants nothing on its own.
+        None => Ok(token_reply(api, request, parent, identity)),
     }
 }
 
@@ -221,7 +237,7 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
 /// Returns the token with which the client has authenticated, or the placeholder for its
 /// certificate.
 fn current_token<'a>(request: &RoutedRequest<'a>) -> &'a str {
-    api_key_token(request.head.headers)
+    vault_token(request.head.headers)
         .filter(|token| !token.is_empty())
         .unwrap_or(CERTIFICATE_TOKEN)
 }

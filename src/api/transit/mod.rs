@@ -55,15 +55,20 @@ pub(crate) enum VaultRequest<'a> {
 /// Finds the Vault route for a request. Returns `None` if the request belongs to another API.
 pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<VaultRequest<'a>> {
     let routes = api.routes.load();
-    // `has` doesn't decode the path, and misses a KV mount whose name is percent-encoded. So also
-    // look for a route if a Vault client requests a path that the KES API doesn't have.
-    let Some(settings) = routes
-        .transit()
-        .filter(|settings| settings.has(head.path) || unserved::is_for_another_engine(api, head))
-    else {
-        // This API is disabled or lacks the path, but the client may still be a Vault client.
-        return unserved::needs_vault_response(api, head).then_some(VaultRequest::Unserved);
+    // Even if this API is disabled or lacks the path, a Vault client gets a Vault response.
+    let without_route =
+        || unserved::needs_vault_response(api, head).then_some(VaultRequest::Unserved);
+    let Some(settings) = routes.transit() else {
+        return without_route();
     };
+
+    // The first check doesn't decode the path, so it misses a KV mount whose name is
+    // percent-encoded. The second check covers that case.
+    let may_have_route =
+        settings.has(head.path) || unserved::is_vault_request_outside_kes_api(api, head);
+    if !may_have_route {
+        return without_route();
+    }
 
     let found = settings
         .find(head)
@@ -137,7 +142,7 @@ pub(crate) async fn respond(
 
 /// Returns the token that identifies the client, or `None` if only its certificate can.
 fn identifying_token<'a>(request: &VaultRequest<'_>, head: &RequestHead<'a>) -> Option<&'a str> {
-    let token = login::api_key_token(head.headers)?;
+    let token = login::vault_token(head.headers)?;
 
     // A client that logs in with its certificate has no token yet, and may send an empty one.
     let is_certificate_login = matches!(
@@ -197,7 +202,8 @@ impl FrontEndOperation for TransitOperation {
         login::check_login_after_delay(api, request)?;
 
         // A route with the limit 0 ignores its body.
-        if let (Body::TooLarge, limit @ 1..) = (&body, self.body_bytes_max(request.route)) {
+        let limit = self.body_bytes_max(request.route);
+        if matches!(body, Body::TooLarge) && limit > 0 {
             return Err(ApiError::BodyTooLarge(limit));
         }
 
@@ -276,7 +282,12 @@ fn no_content() -> Reply {
 /// Returns whether the client requests response wrapping, which replaces the response with a
 /// one-time token.
 fn wants_wrapped_response(head: &RequestHead<'_>) -> bool {
-    let is_set = |ttl: &[u8]| weak::seconds(&String::from_utf8_lossy(ttl).into()) != Some(0);
+    // Only a TTL of zero turns wrapping off. An unparsable one counts as a request for wrapping.
+    let is_set = |ttl: &[u8]| {
+        let text = serde_json::Value::from(String::from_utf8_lossy(ttl));
+        let seconds = weak::seconds(&text);
+        seconds != Some(0)
+    };
     head.headers
         .values("x-vault-wrap-ttl")
         .into_iter()

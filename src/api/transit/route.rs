@@ -221,8 +221,7 @@ pub(crate) struct TransitRoute<'a> {
 }
 
 impl TransitOperation {
-    /// Returns the equivalent KES operation. The Vault request shares its policies, limits and
-    /// metrics.
+    /// Returns the KES operation whose policies, limits and metrics the Vault request shares.
     pub(super) fn operation(self) -> Operation {
         Operation::Key(match self {
             Self::Encrypt => keswick_keys::Operation::Encrypt,
@@ -243,6 +242,8 @@ impl TransitOperation {
                 return Operation::Ready;
             }
             Self::Kv(call) => return Operation::Secret(call.right()),
+            // The KES API has no counterpart for these operations. `DescribeSelf` is a stand-in
+            // that needs no key.
             Self::ListMounts
             | Self::ReadMount
             | Self::ReadKvConfig
@@ -390,7 +391,8 @@ fn find_server_route<'a>(
 
     let is_allowed = method == expected || (method == "HEAD" && expected == "GET");
     let mut route = transit_route(if_method_allowed(is_allowed, call), "");
-    // No policy is checked for these routes, so logs and audit records can show their real paths.
+    // No policy is checked for the `auth/` routes, so logs and audit records can show their real
+    // paths. The `sys/` routes are recorded under the path of their KES operation.
     if path.starts_with("auth/") {
         route.path = Cow::Borrowed(head.path);
     }
@@ -489,6 +491,7 @@ pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRo
         Operation::Key(operation) => Cow::Owned(operation.path_of(name)),
         Operation::Secret(right) => Cow::Owned([right.path(), name].concat()),
         Operation::Ready => Cow::Borrowed(routes::READY),
+        // The KES API has no counterpart, and `operation` is the stand-in `DescribeSelf`.
         _ => Cow::Borrowed(
             call.own_policy_path()
                 .unwrap_or(routes::IDENTITY_SELF_DESCRIBE),

@@ -14,7 +14,7 @@ use keswick_wire::diagnosis::ClientProblemKind;
 
 use super::error::{error_reply, no_route};
 use super::kv::route::{is_kv_segment, split_mount};
-use super::login::api_key_token;
+use super::login::vault_token;
 use super::route::TransitOperation;
 use crate::context::Api;
 use crate::message::error::ApiError;
@@ -46,20 +46,23 @@ fn has_no_kes_route(api: &Api, head: &RequestHead<'_>) -> bool {
 }
 
 /// Returns whether an unserved request must be rejected here instead of by the KES API, whose
-/// responses could mislead a Vault client. Its 404 has the text "not found", and a client follows
-/// its 301 redirect with a GET, which turns a write into a read.
+/// responses could mislead a Vault client:
+///
+/// * Its 404 has the text "not found", which a client takes for a missing key or secret.
+/// * It redirects a path with double slashes with status 301. A client follows that redirect with
+///   a GET, which turns a write into a read.
 pub(super) fn needs_vault_response(api: &Api, head: &RequestHead<'_>) -> bool {
-    let has_token = || has_vault_header(head) || api_key_token(head.headers).is_some();
-    let is_redirected = || without_double_slashes(api, head).is_some() && has_token();
+    let has_token = || has_vault_header(head) || vault_token(head.headers).is_some();
+    let would_be_redirected = || without_double_slashes(api, head).is_some() && has_token();
 
     head.path.starts_with("/v1/auth/")
-        || is_for_another_engine(api, head)
+        || is_vault_request_outside_kes_api(api, head)
         || is_for_kv(api, head)
-        || is_redirected()
+        || would_be_redirected()
 }
 
-/// Returns whether a Vault client requests a path that no API serves.
-pub(super) fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
+/// Returns whether a Vault client requests a path below `/v1/` that the KES API doesn't have.
+pub(super) fn is_vault_request_outside_kes_api(api: &Api, head: &RequestHead<'_>) -> bool {
     has_vault_header(head) && head.path.starts_with("/v1/") && has_no_kes_route(api, head)
 }
 
@@ -78,7 +81,8 @@ fn without_double_slashes<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Cow<'
     (cleaned.starts_with("/v1/") && has_no_route).then_some(cleaned)
 }
 
-/// Returns whether an unserved request may be that of a KV client, whatever this node's settings.
+/// Returns whether an unserved request may come from a KV client, even if this node has no such KV
+/// mount.
 fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
     let path = path::decode(head.path).unwrap_or(head.path.into());
     let subpath = path.strip_prefix("/v1/").unwrap_or_default();
@@ -86,7 +90,7 @@ fn is_for_kv(api: &Api, head: &RequestHead<'_>) -> bool {
         return true;
     }
 
-    let has_token = has_vault_header(head) || api_key_token(head.headers).is_some();
+    let has_token = has_vault_header(head) || vault_token(head.headers).is_some();
     if !has_token {
         return false;
     }

@@ -4,6 +4,8 @@
 //! The body is therefore read before the request is authorized. A large body is kept only for a
 //! client with one of the rights.
 
+use std::time::Duration;
+
 use keswick_access::Peer;
 use keswick_base::limits::SMALL_BODY_BYTES_MAX;
 use keswick_keys::{Operation, offload_if_large};
@@ -20,24 +22,26 @@ use crate::request::dispatch::{body_timeout, dispatch};
 use crate::request::routed_request::RoutedRequest;
 use crate::route::index_of;
 
-/// Responds to a request to `verify`. `hmac` is the route for verifying an HMAC, from which the
-/// route for verifying a signature is derived.
+/// Responds to a request to `verify`. Routing has assumed that the request verifies an HMAC, and
+/// has found `hmac_route`.
 pub(super) async fn respond(
     api: &Api,
-    hmac: TransitRoute<'_>,
+    hmac_route: TransitRoute<'_>,
     arguments: PathArguments,
     head: &RequestHead<'_>,
     peer: &Peer,
     receiver: &mut impl BodyReceiver,
 ) -> Reply {
-    let name = hmac
+    let key_name = hmac_route
         .path
         .strip_prefix(Operation::Hmac.path())
         .unwrap_or_default();
-    let signature = transit_route(TransitOperation::VerifySignature(arguments), name);
-    let Some((hmac_index, signature_index)) =
-        index_of(hmac.kes_operation).zip(index_of(signature.kes_operation))
-    else {
+    let signature_route = transit_route(TransitOperation::VerifySignature(arguments), key_name);
+    // Find both operations in the route table, which has their limits and metrics.
+    let (Some(hmac_index), Some(signature_index)) = (
+        index_of(hmac_route.kes_operation),
+        index_of(signature_route.kes_operation),
+    ) else {
         return no_route(head.path);
     };
 
@@ -50,35 +54,30 @@ pub(super) async fn respond(
     let declared_bytes = usize::try_from(head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
     let keeps_body = match &peer.identity {
         Err(_) => false,
-        Ok(_) if declared_bytes <= SMALL_BODY_BYTES_MAX || allows(&hmac) || allows(&signature) => {
+        Ok(_)
+            if declared_bytes <= SMALL_BODY_BYTES_MAX
+                || allows(&hmac_route)
+                || allows(&signature_route) =>
+        {
             true
         }
-        // This node may not have applied a new right yet.
-        Ok(client) => api.guard().still_allows(client, &signature.path).await,
+        // Both rights were denied, but this node's policies may be outdated. Check the right for
+        // signatures again with the leader's policies. `dispatch` does the same for HMACs below.
+        Ok(client) => {
+            api.guard()
+                .still_allows(client, &signature_route.path)
+                .await
+        }
     };
     if !keeps_body {
         // Leave the body unread, and let the usual authorization reject the client.
-        let mut request = RoutedRequest::new(api, head, peer, hmac_index, hmac.path);
-        return dispatch(api, hmac.call, &mut request, receiver).await;
+        let mut request = RoutedRequest::new(api, head, peer, hmac_index, hmac_route.path);
+        return dispatch(api, hmac_route.call, &mut request, receiver).await;
     }
 
     let timeout = body_timeout(api.routes.load().settings(hmac_index).timeout);
     let limit = declared_bytes.min(TRANSIT_DECRYPT_BODY_BYTES_MAX);
-    let mut body = receiver.receive(limit, timeout).await;
-    if form::is_form(head, &body) {
-        body = form::to_json(body).await;
-    }
-
-    let (body, fields) = match body {
-        Body::Complete(bytes) => {
-            let length = bytes.len();
-            let parse = move || (Body::Complete(bytes.clone()), parse_verified_fields(&bytes));
-            offload_if_large(length, parse)
-                .await
-                .unwrap_or((Body::Overloaded, VerifiedFields::default()))
-        }
-        body => (body, VerifiedFields::default()),
-    };
+    let (body, fields) = receive_body(head, receiver, limit, timeout).await;
 
     let is_for_signature = if fields.has_signature {
         true
@@ -87,12 +86,12 @@ pub(super) async fn respond(
     } else {
         // A body without either field is invalid. Choose a route that the client may use, so that
         // it gets an error about the body instead of a denial.
-        !allows(&hmac) && allows(&signature)
+        !allows(&hmac_route) && allows(&signature_route)
     };
     let (index, route) = if is_for_signature {
-        (signature_index, signature)
+        (signature_index, signature_route)
     } else {
-        (hmac_index, hmac)
+        (hmac_index, hmac_route)
     };
 
     let mut request = RoutedRequest::new(api, head, peer, index, route.path);
@@ -103,4 +102,28 @@ pub(super) async fn respond(
         &mut ReceivedBody { body, receiver },
     )
     .await
+}
+
+/// Receives the body, and finds out whether it has the field for an HMAC or for a signature.
+async fn receive_body(
+    head: &RequestHead<'_>,
+    receiver: &mut impl BodyReceiver,
+    limit: usize,
+    timeout: Duration,
+) -> (Body, VerifiedFields) {
+    let mut body = receiver.receive(limit, timeout).await;
+    if form::is_form(head, &body) {
+        body = form::to_json(body).await;
+    }
+
+    match body {
+        Body::Complete(bytes) => {
+            let length = bytes.len();
+            let parse = move || (Body::Complete(bytes.clone()), parse_verified_fields(&bytes));
+            offload_if_large(length, parse)
+                .await
+                .unwrap_or((Body::Overloaded, VerifiedFields::default()))
+        }
+        body => (body, VerifiedFields::default()),
+    }
 }

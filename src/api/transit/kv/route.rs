@@ -1,4 +1,5 @@
-//! Maps the paths below a KV mount to operations.
+//! Maps the paths of Vault's KV API, version 2, to operations. That API stores secrets with
+//! numbered versions. A *mount* is the path prefix under which it is served, such as `secret`.
 
 use keswick_wire::kv::SecretRight;
 
@@ -9,10 +10,15 @@ pub(in crate::transit) enum KvOperation {
     ReadMetadata,
     List,
     Write,
+    /// Like `Delete`, for the version with the highest number.
     DeleteHighest,
+    /// Makes the listed versions unreadable until they are undeleted.
     Delete,
+    /// Reverses `Delete` for the listed versions.
     Undelete,
+    /// Makes the listed versions unreadable. Only the admin can restore them, for a limited time.
     Destroy,
+    /// Removes the whole secret, with its metadata and all versions.
     Remove,
 }
 
