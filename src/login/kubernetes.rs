@@ -69,16 +69,23 @@ struct ReviewStatus {
     error: String,
 }
 
+/// The client that attempts a login. Clients with the same address and role share a rate limit.
+#[derive(Clone, Copy, Hash)]
+pub(crate) struct Caller<'a> {
+    pub(crate) ip: Option<IpAddr>,
+    pub(crate) role_name: &'a str,
+}
+
 /// Verifies JWTs with the TokenReview API.
 pub(crate) struct TokenReviewer {
-    pub(crate) client: IssuerClient,
+    pub(crate) api_server: IssuerClient,
     failures_of_clients: Vec<RateLimit>,
     failures_of_jwts: Vec<RateLimit>,
     hasher: RandomState,
 }
 
 impl TokenReviewer {
-    pub(crate) fn new(client: IssuerClient) -> Self {
+    pub(crate) fn new(api_server: IssuerClient) -> Self {
         let limits = |burst, interval| {
             (0..RATE_LIMITS)
                 .map(|_| RateLimit::new(burst, interval))
@@ -86,7 +93,7 @@ impl TokenReviewer {
         };
 
         Self {
-            client,
+            api_server,
             failures_of_clients: limits(FAILURE_BURST, FAILURE_INTERVAL),
             failures_of_jwts: limits(JWT_FAILURE_BURST, JWT_FAILURE_INTERVAL),
             hasher: RandomState::new(),
@@ -94,14 +101,11 @@ impl TokenReviewer {
     }
 
     /// Returns the claims `sub` and `uid` of the user for whom the API server accepts `jwt`.
-    ///
-    /// `client` is the client's address and the name of its role. Clients that have both in common
-    /// share a rate limit.
     pub(crate) async fn verify(
         &self,
         jwt: &str,
         role: &Role,
-        client: (Option<IpAddr>, &str),
+        caller: Caller<'_>,
     ) -> Result<Value, LoginError> {
         // Skip the review if the JWT can't pass anyway. The unverified claims are used for nothing
         // else.
@@ -109,11 +113,13 @@ impl TokenReviewer {
             .map_err(|_| LoginError::rejected("the JWT is malformed"))?;
         role.admit(&unverified_claims)?;
 
-        let client_limit = &self.failures_of_clients[self.limit_index(client)];
+        let client_limit = &self.failures_of_clients[self.limit_index(caller)];
         let jwt_limit = &self.failures_of_jwts[self.limit_index(jwt)];
 
+        // Count this login as waiting for the API server. This fails if too many logins wait.
+        let _waiting = self.api_server.begin_waiting()?;
+
         // Count the review as a failure in advance, and refund it below if it succeeds.
-        let _waiting = self.client.begin_waiting()?;
         if !jwt_limit.try_acquire() {
             return Err(LoginError::Unavailable(
                 "too many failed or concurrent logins with this JWT".to_owned(),
@@ -127,7 +133,7 @@ impl TokenReviewer {
         }
 
         let audiences = role.audience.as_slice();
-        let status = self.client.record(self.review(jwt, audiences).await)?;
+        let status = self.api_server.record(self.review(jwt, audiences).await)?;
         if !status.authenticated {
             let reason = redact_jwt(status.error, jwt);
             let reason = truncate(&reason, REASON_BYTES_MAX);
@@ -158,8 +164,11 @@ impl TokenReviewer {
 
     /// Records whether reviews work, by requesting a review of this server's own token.
     pub(crate) async fn probe(&self) {
-        if let Some(token) = self.client.own_token() {
-            drop(self.client.record(self.review(token.expose(), &[]).await));
+        if let Some(token) = self.api_server.own_token() {
+            drop(
+                self.api_server
+                    .record(self.review(token.expose(), &[]).await),
+            );
         }
     }
 
@@ -170,8 +179,8 @@ impl TokenReviewer {
             })?;
 
         let response: ReviewResponse = self
-            .client
-            .call(self.client.address(), request, DENIAL_ADVICE)
+            .api_server
+            .call(self.api_server.address(), request, DENIAL_ADVICE)
             .await?;
         Ok(response.status)
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::error::LoginError;
 use crate::issuer_client::IssuerClient;
 use crate::jwt::JwtVerifier;
-use crate::kubernetes::TokenReviewer;
+use crate::kubernetes::{Caller, TokenReviewer};
 use crate::role::{Role, RoleDigest, service_account};
 use crate::settings::{Method, MountSettings};
 use crate::token::LoginToken;
@@ -103,7 +103,9 @@ impl Mount {
         }
 
         let claims = match &*self.verifier {
-            Verifier::Kubernetes(reviewer) => reviewer.verify(jwt, role, (ip, role_name)).await?,
+            Verifier::Kubernetes(reviewer) => {
+                reviewer.verify(jwt, role, Caller { ip, role_name }).await?
+            }
             Verifier::Jwt(verifier) => verifier.verify(jwt, role).await?,
         };
         let subject = role.admit(&claims)?;
@@ -144,7 +146,7 @@ impl Mount {
     /// request.
     pub fn issuer_problem(&self) -> Option<String> {
         match &*self.verifier {
-            Verifier::Kubernetes(reviewer) => reviewer.client.problem(),
+            Verifier::Kubernetes(reviewer) => reviewer.api_server.problem(),
             Verifier::Jwt(verifier) => verifier.remote_keys()?.client.problem(),
         }
     }
