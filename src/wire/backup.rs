@@ -1,4 +1,14 @@
 //! Bodies of `/v1/cluster/backup/`, with which `kes backup` copies scheduled snapshots.
+//!
+//! A snapshot lacks two things, which are therefore lost in a restore:
+//!
+//! * The *named admins*, which were added through the API and not in the configuration file.
+//! * The marks of the *essential keys*, with which nodes may encrypt even without a quorum. The
+//!   keys themselves are in the snapshot.
+//!
+//! `kes backup` records their names ([`UnsavedNames`]), so that an operator can add them again. It
+//! also records the IDs of the nodes. If a list of names becomes empty, those IDs show whether a
+//! restore has replaced the cluster, or an operator has emptied the list on purpose.
 
 use serde::{Deserialize, Serialize};
 

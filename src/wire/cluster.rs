@@ -24,14 +24,19 @@ pub use status::{
 
 use crate::routes;
 
-/// Header with which an edge server names the cluster that has its keys. A cluster that stores its
-/// keys itself rejects a request with another ID. If the header is empty, the response to
-/// `/v1/ready` has the cluster's ID in the same header.
+/// Header with the ID of the cluster that a request is meant for. It is sent by an edge server,
+/// which is a server that uses a cluster as its keystore.
+///
+/// A cluster with a different ID rejects the request, unless its keys are in an external keystore.
+/// To learn the ID, the edge server sends the header empty to `/v1/ready`, and the cluster responds
+/// with its ID in the same header.
 pub const CLUSTER_ID_HEADER: &str = "kes-cluster-id";
 
-/// Header with which a node finds out whether its unseal service depends on the node's own cluster.
-/// If a request has the header, a successful response of a cluster has it too, with the IDs of the
-/// root keys that this cluster needs in order to start, separated by commas.
+/// Header with which a node detects a circular dependency at startup. The node's unseal service,
+/// which decrypts its root key, may itself be a cluster, and may need the same root key to start.
+///
+/// The node sends the header to the service. If the service is a cluster, a successful response has
+/// the header too, with the comma-separated IDs of the root keys that the service needs to start.
 pub const REQUIRED_ROOT_KEYS_HEADER: &str = "kes-required-root-keys";
 
 /// Path prefixes of the routes that only cluster nodes serve.

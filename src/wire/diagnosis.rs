@@ -5,6 +5,14 @@
 //!
 //! The server that receives the request queries the other members of its cluster, and returns all
 //! reports as one [`Survey`].
+//!
+//! Terms:
+//!
+//! * An *essential key* is one with which nodes may encrypt even without a quorum.
+//! * A *site* is a group of members, such as those in one data center. In a *takeover*, one site
+//!   continues without another. When the excluded members rejoin, they keep their *former data*, so
+//!   that keys which only they had can be merged. Only a node with a site can have such data.
+//! * The expiry of a certificate is *announced* if it gets an early notice.
 
 mod former_data;
 mod resources;
@@ -175,7 +183,8 @@ impl NodeReport {
     /// derived from the text in `not_ready`.
     pub fn has_no_key_shares(&self, split_keys: usize) -> bool {
         match &self.entered_key_shares {
-            // A key that has enough shares is not listed, so all split keys must be.
+            // A key with enough shares is missing from `counts`, so a shorter list means that
+            // shares were entered.
             Some(counts) => counts.len() >= split_keys && counts.iter().all(|count| *count == 0),
             None => {
                 let details = self.not_ready.get(Phase::Sealed.as_str());
@@ -344,6 +353,7 @@ pub struct MemberFacts {
     /// Number of `keys` whose newest version is in the node's latest scheduled snapshot. `None` if
     /// the node runs a release that doesn't count them.
     pub keys_with_backup: Option<u64>,
+    // "Other" keys are those that `keys_with_backup` does not count.
     /// Number of other `keys` whose newest version is in the node's latest downloaded snapshot.
     /// `None` if the node runs a release that includes them in `keys_with_backup`.
     pub keys_only_downloaded: Option<u64>,

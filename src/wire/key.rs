@@ -1,4 +1,9 @@
 //! Request and response bodies of the routes that describe, list and manage keys.
+//!
+//! If the name of a removed key has been reused, the removed key can be *added* to the current key
+//! of that name. It is then *part of* the current key, which decrypts its ciphertexts too.
+//!
+//! An *edge server* uses another KES server, its *central server*, as its keystore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,8 +185,8 @@ pub struct AliasResolution {
     pub alias_of: Option<String>,
 }
 
-/// Request header with which an edge server asks its central server to treat names with dots like
-/// all other names.
+/// Request header with which an edge server asks its central server to accept all key names with
+/// dots. Without it, the KES API rejects such a name as invalid, unless the key exists.
 pub const DOTTED_NAMES_HEADER: &str = "kes-dotted-names";
 
 /// One key version in a [`KeyDescription`].

@@ -57,7 +57,8 @@ impl SkippedEntries {
         self.deleted.is_empty() && self.foreign.is_empty()
     }
 
-    /// Records the entry `name`, unless it is already listed.
+    /// Records the entry `name`, unless it is already listed. A name that doesn't fit into the list
+    /// is only counted, and is counted again if it is added again.
     pub fn add(&mut self, name: &str, reason: SkipReason) {
         let list = match reason {
             SkipReason::Deleted => &mut self.deleted,

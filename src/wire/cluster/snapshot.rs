@@ -1,4 +1,11 @@
 //! Response bodies and limits of the routes that save, inspect, restore and merge snapshot files.
+//!
+//! A *merge* adds the keys of a snapshot file to a running cluster. In its [`MergeSummary`]:
+//!
+//! * `missing` lists keys of the file that the cluster lacks.
+//! * `lost` is set if the file has keys or versions in use that the cluster lacks, and the cluster
+//!   is sure that they were never deleted.
+//! * `needed` says whether the file must be kept.
 
 use std::collections::BTreeSet;
 

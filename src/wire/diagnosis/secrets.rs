@@ -1,8 +1,15 @@
 //! Facts about the root keys and join secrets of a node. Secrets appear only as their IDs.
+//!
+//! A *root key* encrypts the records that a node stores. A *join secret* proves to the other nodes
+//! that a node belongs to their cluster.
+//!
+//! *Old records* are still on a node's disk, and must be erased. They are the records that a former
+//! root key has encrypted, and the records of purged keys.
 
 use serde::{Deserialize, Serialize};
 
-/// Line in a list of join secrets that stands for the root keys. It is also that line's ID.
+/// Keyword in a list of join secrets that makes the root keys count as join secrets. Reports show
+/// the keyword instead of an ID.
 pub const ROOT_KEY_AS_JOIN_SECRET: &str = "root-key";
 
 /// Remedies for a configured unseal service that has not wrapped the root key.

@@ -160,6 +160,8 @@ fn the_client_writes_what_the_sdk_writes() {
 #[test]
 fn encoding_a_key_never_reallocates() {
     let body = import(&[7; 32], "ChaCha20");
+    // A reallocation could leave a copy of the key in memory. It would double the capacity, so a
+    // buffer with only a few spare bytes was never reallocated.
     let spare = body.capacity() - body.len();
     assert!(spare < 8, "{spare}");
 }

@@ -24,8 +24,10 @@ pub struct BatchItem {
 }
 
 impl BatchItem {
-    /// Returns the length of the reference after JSON escaping, as it appears in a response. In a
-    /// request that is valid JSON, the reference is at least as long.
+    /// Returns the length of the reference after JSON escaping, as it appears in a response.
+    ///
+    /// The parser uses it to reject references that would be much longer in the response than in
+    /// the request. Only raw control characters, which are invalid JSON, grow in that way.
     pub(super) fn escaped_reference_bytes(&self) -> usize {
         self.reference
             .bytes()
@@ -190,6 +192,7 @@ mod tests {
             .expect("a request")
             .batch
             .expect("a batch");
+        // The parser keeps one extra item, so that its caller can detect an oversized batch.
         assert_eq!(items.len(), TRANSIT_BATCH_ITEMS_MAX + 1);
         assert!(items[0].request.batch.is_none());
         assert_eq!(items[0].reference, "r");
