@@ -1,5 +1,9 @@
-//! Provides the data for a backup job: the scheduled snapshot files of all members, and the names
-//! of what these files leave out.
+//! Provides the data for a backup job: the scheduled snapshot files of all members, and the
+//! *unsaved names*. Those are the names of the admins, essential keys and nodes, which snapshot
+//! files leave out.
+//!
+//! An *essential key* is one that an operator has marked, so that nodes encrypt with it even
+//! without a quorum.
 
 use bytes::Bytes;
 use keswick_raft::SnapshotReadError;
@@ -10,7 +14,10 @@ use crate::admin::ClusterAdmin;
 
 impl ClusterAdmin {
     /// Lists the snapshot files of all members. Without a quorum, the listing reports that problem
-    /// and omits the unsaved names. `newer_than` requests a file whose name has a later Unix time.
+    /// and omits the unsaved names.
+    ///
+    /// `newer_than` doesn't filter the listing. It asks the members to write a new file soon,
+    /// unless they have one from after this Unix time.
     pub async fn backup_listing(&self, newer_than: Option<i64>) -> BackupListing {
         let raft = self.raft();
         let (confirmed, members) = tokio::join!(
@@ -60,14 +67,17 @@ impl ClusterAdmin {
             .collect::<Vec<_>>();
         admins.sort_unstable();
 
+        // Leave out the keys whose mark an operator has ended: they are no longer essential.
+        let essential_keys = state
+            .essential_keys()
+            .filter(|(_, mark)| mark.ended_by.is_none())
+            .map(|(name, _)| name.to_owned())
+            .collect();
+
         let view = self.raft().local().view();
         UnsavedNames {
             admins,
-            essential_keys: state
-                .essential_keys()
-                .filter(|(_, mark)| mark.ended_by.is_none())
-                .map(|(name, _)| name.to_owned())
-                .collect(),
+            essential_keys,
             node_ids: view
                 .members
                 .iter()

@@ -1,4 +1,7 @@
 //! Provides facts about the cluster and its keys for a diagnosis. Needs no leader and no quorum.
+//!
+//! A cluster may span several *sites* (data centers). In a *takeover*, one site continues without
+//! the nodes of a lost site. When such a node rejoins, it keeps what it had as its *former data*.
 
 use std::time::Duration;
 
@@ -29,6 +32,8 @@ impl ClusterAdmin {
             .filter(|(_, mark)| mark.ended_by.is_none());
         let backed_up = self.backups().coverage.covered_keys();
         let site = self.raft().local().settings().site.clone();
+        // Only a node that belongs to a site can have rejoined after a takeover.
+        let has_site = !site.is_empty();
 
         MemberFacts {
             restart_problem: availability
@@ -53,7 +58,7 @@ impl ClusterAdmin {
             site_lags: self.raft().members().site_lags(),
             complete_as_of: self.complete_as_of().map(|time| time.seconds),
             takeover_excluded: state.sites().takeover.clone().unwrap_or_default(),
-            former_data: (!site.is_empty()).then(|| FormerData::clone(&self.former_data.load())),
+            former_data: has_site.then(|| FormerData::clone(&self.former_data.load())),
             site,
             ..self.raft().facts()
         }
@@ -71,13 +76,15 @@ impl ClusterAdmin {
             .into_iter()
             .filter(|id| *id != active);
 
+        // Only a clean disk reports the epoch (sequence number) of the current root key.
+        let is_disk_clean = raft.old_records().clean_epoch() == root.epoch;
+
         Some(SecretFacts {
             active_root_key: active.to_string(),
             rotation_is_unfinished: state.roots().len() > 1,
             runs_rotation: self.runs_rotation(),
-            // `clean_epoch` is the current root key's epoch (sequence number) only if this node's
-            // disk holds no purged keys and nothing that a former root key has encrypted.
-            has_old_records: raft.old_records().clean_epoch() != root.epoch,
+            // Old records are purged keys, and data that a former root key has encrypted.
+            has_old_records: !is_disk_clean,
             erasure_in_hours: state.hours_until_erasure(),
             root_keys: LoadedSecrets {
                 loaded: self
@@ -166,10 +173,12 @@ impl ClusterAdmin {
             .raft()
             .local()
             .with_state(|state| removed_keys_newest_first(state, name));
-        // Skip keys without `hours`. They have become part of the current key, and don't expire.
-        removed
-            .iter()
-            .find_map(|key| Some((key.deleted_at, key.hours?)))
+        removed.iter().find_map(|key| {
+            // Skip a key that doesn't expire. An operator has attached it to the current key of the
+            // same name, so that its ciphertexts decrypt again.
+            let hours_left = key.hours?;
+            Some((key.deleted_at, hours_left))
+        })
     }
 
     /// Returns whether the key `name` has the version `number`, and that version can decrypt.

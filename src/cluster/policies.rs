@@ -183,8 +183,8 @@ impl PolicyAdmin {
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`] if the name or the identity has other rights, the feature level is too
-    /// low, or the change is not committed.
+    /// [`PolicyChangeError`] if the name or the identity is already in use, the feature level is
+    /// too low, or the change is not committed.
     pub async fn add_admin(
         &self,
         name: &str,
@@ -195,6 +195,7 @@ impl PolicyAdmin {
         if identity == client {
             return Err(PolicyChangeError::AdminConflict);
         }
+        // Admins and policies share one name space.
         self.check_policy_not_configured(name)?;
         self.check_identity_not_configured(identity)?;
 
@@ -270,7 +271,7 @@ impl PolicyAdmin {
     /// [`PolicyChangeError::Propose`] if this node cannot catch up.
     pub async fn catch_up(&self) -> Result<(), PolicyChangeError> {
         self.enforced_revision
-            .catch_up()
+            .until_committed()
             .await
             .map_err(ProposeError::from)?;
         Ok(())
@@ -282,7 +283,8 @@ impl PolicyAdmin {
         self.raft.reads().is_stale()
     }
 
-    /// Catches up with the leader, and returns the cluster's feature level.
+    /// Catches up with the leader, and returns the cluster's feature level. If the cluster has just
+    /// been created, first waits until it has set its initial level.
     async fn current_level(&self) -> Result<Level, PolicyChangeError> {
         self.raft
             .levels()

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_raft::{
-    ClusterError, MemberObjection, MembersTime, MemoryLimit, ProposeError, RaftHandle, Withdrawal,
+    ClusterError, MemberObjection, MembersTime, MemoryLimit, ProposeError, RaftHandle,
+    ReportedMemberStatus, Withdrawal,
 };
 use keswick_state_machine::level::level_of_name;
 use keswick_state_machine::{Op, Outcome, Proposal, Rejection, RequestId, State, UnconfirmedState};
@@ -184,7 +185,7 @@ pub trait Replica: Send + Sync + 'static {
 /// Checks that the cluster's feature level allows a key called `name`. Some names, such as those
 /// with dots, need a higher level. Call this before proposing to store the name, because a member
 /// with an older release can't read a log entry with such a name.
-pub(crate) async fn check_name_level(
+pub(crate) async fn check_feature_level_for_name(
     replica: &impl Replica,
     name: &str,
 ) -> Result<(), ProposeError> {
@@ -200,6 +201,21 @@ pub(crate) async fn check_name_level(
     } else {
         Err(ProposeError::Rejected(Rejection::LevelTooLow))
     }
+}
+
+/// Returns the names of the members whose disks may still hold purged keys, according to their
+/// `reports`. A member without a report is included.
+fn unwiped_members(raft: &RaftHandle, reports: &[ReportedMemberStatus]) -> Vec<String> {
+    let (root_key_epoch, purge_count) = raft.local().with_state(|state| {
+        let epoch = state.current_root().map_or(0, |root| root.epoch);
+        (epoch, state.purge_count())
+    });
+    let view = raft.local().view();
+
+    // A member with a clean disk reports the epoch (sequence number) of the current root key. When
+    // it applies a purge, it reports 0 instead, until it has wiped its disk.
+    let own_clean_epoch = raft.old_records().clean_epoch();
+    members_with_old_records(&view, reports, own_clean_epoch, root_key_epoch, purge_count)
 }
 
 impl Replica for RaftHandle {
@@ -308,18 +324,7 @@ impl Replica for RaftHandle {
             // know that they have keys to wipe. A member without a report counts as not wiped.
             reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
 
-            // A purge and a rotation of the root key both leave *old records* on the disks, so
-            // members use one report for both. Once its disk is wiped, a member reports the epoch
-            // (sequence number) of the current root key as its *clean epoch*. The number of purges
-            // only shows whether there has ever been anything to wipe.
-            let (epoch, purges) = self.local().with_state(|state| {
-                let epoch = state.current_root().map_or(0, |root| root.epoch);
-                (epoch, state.purge_count())
-            });
-            let view = self.local().view();
-            let own_clean_epoch = self.old_records().clean_epoch();
-            let unwiped =
-                members_with_old_records(&view, &reachable, own_clean_epoch, epoch, purges);
+            let unwiped = unwiped_members(self, &reachable);
 
             if unwiped.is_empty() || Instant::now() >= deadline {
                 return unwiped;

@@ -7,7 +7,7 @@ use std::io::Write;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::{Key256, SecretBytes};
-use keswick_crypto::at_rest::{Keyring, RootKey, Sealer};
+use keswick_crypto::at_rest::{Keyring, RootKey, SNAPSHOT_RANDOM_BYTES, Sealer};
 use keswick_raft::request_id;
 use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, supported};
 use keswick_state_machine::{
@@ -26,7 +26,7 @@ pub(crate) fn root_key(byte: u8) -> RootKey {
 
 /// Returns a `RecordSealer` with one root key for each byte in `bytes`. The first key is the
 /// preferred one.
-pub(crate) fn seals(bytes: &[u8]) -> RecordSealer {
+pub(crate) fn record_sealer(bytes: &[u8]) -> RecordSealer {
     let keys = bytes.iter().map(|byte| root_key(*byte)).collect();
     RecordSealer::new(Keyring::new(keys).expect("a keyring"))
 }
@@ -47,7 +47,9 @@ pub(crate) fn bootstrapped(seals: &RecordSealer) -> State {
     apply(
         &mut state,
         1,
-        seals.bootstrap_op(false).expect("a proposal"),
+        seals
+            .bootstrap_op(/* keys_elsewhere */ false)
+            .expect("a proposal"),
     );
     state
 }
@@ -67,6 +69,7 @@ pub(crate) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
             request_id: 0,
             versions: vec![version],
             created_at: Timestamp::ZERO,
+            // The kind is stored as text. Any unknown text counts as an ordinary encryption key.
             kind: KeyKind::Other("somebody".to_owned()),
         };
         apply(
@@ -123,9 +126,10 @@ pub(crate) fn rotate(seals: &RecordSealer, state: &mut State, name: &str, value:
 }
 
 /// Encrypts `content` as a snapshot file with `sealer`.
-pub(crate) fn sealed(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
+pub(crate) fn encrypt_snapshot(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
+    let salt_and_nonce = [9; SNAPSHOT_RANDOM_BYTES];
     let mut writer = sealer
-        .seal_snapshot(Vec::new(), &[9; 23])
+        .seal_snapshot(Vec::new(), &salt_and_nonce)
         .expect("a writer");
     writer.write_all(content).expect("written");
     writer.finish().expect("finished")
@@ -135,7 +139,7 @@ pub(crate) fn sealed(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
 pub(crate) fn backup(seals: &RecordSealer, state: &State) -> Vec<u8> {
     let mut content = Vec::new();
     image::write(state, &mut content).expect("an image");
-    sealed(&seals.current_sealer(state).expect("a sealer"), &content)
+    encrypt_snapshot(&seals.current_sealer(state).expect("a sealer"), &content)
 }
 
 /// Raises the cluster of `node` to the feature level of this release.

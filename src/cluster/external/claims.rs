@@ -4,6 +4,12 @@
 //! holder may use its claim for [`CLAIM_LEASE`] after proposing it. Another node may take the claim
 //! over once it has seen the same holder for [`CLAIM_TAKEOVER_AFTER`], which is longer. Each node
 //! measures these durations locally, so clocks need not be synchronized.
+//!
+//! The claim for a key creation also stores the new key, encrypted with the cluster's root key, so
+//! that another node can finish the creation.
+//!
+//! A *migration* moves the keys between the external keystore and the cluster. No claims are
+//! granted while it is starting or ending.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -17,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::error::{cluster_unavailable, propose_error};
 use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
-use crate::replica::{Replica, check_name_level};
+use crate::replica::{Replica, check_feature_level_for_name};
 
 /// Exclusive lock on a key name in the external keystore. Only its holder may change the key.
 pub(crate) struct HeldClaim {
@@ -108,11 +114,10 @@ impl<R: Replica> Claims<R> {
         name: &str,
         claim_record: ClaimRecord,
     ) -> Result<Option<HeldClaim>, ProposeError> {
-        check_name_level(&self.replica, name).await?;
+        check_feature_level_for_name(&self.replica, name).await?;
 
         loop {
-            // Read the index before proposing, so that any later change ends the wait.
-            let index = self.replica.applied_index();
+            let index_before_proposal = self.replica.applied_index();
             let claim = HeldClaim::begin(name)?;
             let op = Op::AcquireClaim {
                 name: name.to_owned(),
@@ -125,22 +130,24 @@ impl<R: Replica> Claims<R> {
                 Ok(other) => return Err(ProposeError::unexpected(&other)),
                 // A migration that is starting or ending grants no new locks.
                 Err(ProposeError::Rejected(Rejection::Paused)) => {
-                    self.wait_until_not_paused(index).await?;
+                    self.wait_until_not_paused(index_before_proposal).await?;
                 }
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Waits until the cluster grants key name locks again. `index` is the applied log index from
-    /// before the lock was refused.
+    /// Waits until no migration is starting or ending, so that the cluster grants key name locks
+    /// again. Only a log entry after `index` can change that.
     async fn wait_until_not_paused(&self, mut index: u64) -> Result<(), ProposeError> {
         let is_paused = |state: &State| match state.key_location() {
+            // A migration is *draining* while it starts or ends: it waits for the existing locks.
             KeyLocation::Migrating(migration) => migration.step.is_draining(),
             KeyLocation::InCluster | KeyLocation::Elsewhere => false,
         };
 
         while self.replica.with_state(is_paused) {
+            // Wait for the next log entry, and then check again.
             index = self.replica.applied_index().max(index);
             // The wait fails only if this node will never apply another entry.
             if !self.replica.wait_for_applied(index.saturating_add(1)).await {
@@ -188,7 +195,8 @@ impl<R: Replica> Claims<R> {
     }
 
     /// Re-reads a lock that this node holds, or returns `None` if another node has taken it over.
-    /// The key value stored with the lock may have been re-encrypted.
+    /// The record may have changed, because a rotation of the root key re-encrypts the new key in
+    /// it.
     pub(crate) fn held_record(&self, claim: &HeldClaim) -> Option<ClaimRecord> {
         let record = self.find(&claim.name);
         record.filter(|record| record.holder == claim.holder)

@@ -90,10 +90,13 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
     /// from before the migration to the external keystore.
     removed: RaftKeyStore<R>,
     claims: Arc<Claims<R>>,
+    /// Tracks which keys were deleted recently. Those must be read from the keystore's primary
+    /// server, because a replica may still have them.
     deletions: Arc<Deletions>,
     /// Encrypts the key value in the claim of a creation with the root key.
     seals: Arc<RecordSealer>,
-    /// Limits how many keys are copied on read at the same time during a migration.
+    /// During a migration, reading a key also copies it if the target keystore lacks it. This
+    /// semaphore limits how many such copies run at the same time.
     copies: Semaphore,
     is_closed: AtomicBool,
 }
@@ -142,6 +145,7 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
         runtime: &Handle,
     ) -> Arc<Self> {
         let claims = Arc::new(Claims::new(records.raft.clone()));
+        // Track the deletions that come after the current state.
         let deletions = Arc::new(claims.replica().with_state(Deletions::starting_after));
         let coordinated = Arc::new(Self {
             store,
@@ -202,8 +206,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Returns the keystore in use, or both keystores during a migration. The result can't change
-    /// while a key name is locked.
+    /// Returns the keystore in use, or both keystores during a migration. The keys can't move to
+    /// another keystore while any key name is locked.
+    ///
+    /// Fails if a migration has moved the keys into the cluster since the request began.
     fn active_keystores(&self) -> Result<ActiveKeyStores<'_, R>, StoreError> {
         match &self.selector {
             Some(selector) => selector.active_keystores(),
@@ -213,9 +219,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Returns the keystores to use while holding a key name lock.
     ///
-    /// Fails with a timeout if the keys have moved since the lock was taken. In that case, other
-    /// nodes have already finished the change and released the lock. The unused `_holder` only
-    /// proves that the caller has taken a lock.
+    /// Fails with a timeout if the keys have moved into the cluster. That can only happen after the
+    /// caller's lock has expired, and another node has taken it over and released it. The unused
+    /// `_holder` only proves that the caller has taken a lock.
     fn active_keystores_for_holder(
         &self,
         _holder: &HeldClaim,
@@ -409,6 +415,8 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
     }
 
     fn retention_hours(&self) -> u32 {
+        // An external keystore deletes keys for good. Only during a migration out of the cluster
+        // does the cluster keep a deleted key. At all other times, this is 0.
         self.removed.retention_hours_during_migration()
     }
 

@@ -2,14 +2,16 @@
 //!
 //! A path may point to a local disk on each node, or a volume may be missing on one node. Each node
 //! would then have its own keys under the same names, and all would look healthy. To detect this, a
-//! node writes a temporary entry to the keystore or, if that is rejected, proves that it knows some
-//! keys. The other nodes check this evidence against their own keystore
-//! ([`SharedKeystoreChallenge`]). One such exchange is called a *probe*.
+//! node writes a temporary entry to the keystore. If the keystore rejects that write, the node
+//! proves instead that it knows some existing keys. The other nodes check this evidence against
+//! their own keystore ([`SharedKeystoreChallenge`]). One such exchange is called a *probe*.
 //!
 //! Until a majority confirms the keystore, the node refuses to change keys or report them as
 //! missing, and the module `reads` decides which keys it serves. If other nodes see a different
-//! keystore, it serves no keys at all. Once confirmed, only a majority can overturn the result, so
-//! one misconfigured node doesn't stop the others.
+//! keystore, it serves no keys at all.
+//!
+//! A confirmed keystore stays confirmed until a majority sees a different one, so that one
+//! misconfigured node doesn't stop the others.
 
 mod proof;
 mod reads;
@@ -49,7 +51,7 @@ pub trait MemberProber: Send + Sync + 'static {
     ) -> impl Future<Output = Option<Vec<(String, KeystoreProbeResult)>>> + Send;
 
     /// Returns whether the cluster has ever deleted a key.
-    fn has_removed_keys(&self) -> bool;
+    fn has_ever_deleted_key(&self) -> bool;
 
     /// Returns whether this node has had contact with a quorum in the last few seconds.
     fn has_quorum(&self) -> bool;
@@ -63,7 +65,7 @@ impl MemberProber for RaftHandle {
         self.members().probe_members(probe).await
     }
 
-    fn has_removed_keys(&self) -> bool {
+    fn has_ever_deleted_key(&self) -> bool {
         self.local().with_state(|state| state.delete_epoch() > 0)
     }
 
@@ -97,8 +99,8 @@ struct State {
     /// When other nodes last failed to find a temporary entry that this node had created. `None` if
     /// that never happened, or if they have found a later entry.
     entry_missed_at: Option<Instant>,
-    /// Whether the keystore object that this one has replaced in a configuration reload was
-    /// verified, and had the same settings. Keys are then served without asking the other nodes.
+    /// True after a configuration reload, if the previous keystore had the same settings and was
+    /// `Proven`. Keys are then served without asking the other nodes.
     was_proven_before_reload: bool,
 }
 

@@ -76,7 +76,8 @@ fn change(
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn keeps_the_contract() {
     let store = || InMemoryKeyStore::new(KeyLifecycleSettings::default()).expect("random bytes");
-    contract::check(8 << 10, || Arc::new(store())).await;
+    let value_bytes_max = 8 << 10;
+    contract::check(value_bytes_max, || Arc::new(store())).await;
 }
 
 #[test]
@@ -113,7 +114,7 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
         (supported(), 0, Err("cluster.keep_deleted")),
         (supported(), RETENTION_HOURS, Ok(RETENTION_HOURS)),
     ] {
-        let seals = test_samples::seals(&[1]);
+        let seals = test_samples::record_sealer(&[1]);
         let replica = SingleReplica::default();
         let bootstrap_op = seals
             .bootstrap_op(/* keys_elsewhere */ false)
@@ -157,7 +158,7 @@ fn a_new_version_does_not_reuse_a_version_number_of_an_added_key() {
     expect_ready(store.rotate(name("a"), value())).expect("rotated");
     expect_ready(store.delete(name("a"))).expect("deleted");
     expect_ready(store.create(name("a"), value())).expect("created");
-    let (deleted, _) = expect_ready(store.list_deleted("", None, 9)).expect("listed");
+    let (deleted, _) = expect_ready(store.list_deleted("", None, /* limit */ 9)).expect("listed");
     let add = RestoreMode::AddToKey { gives_hmac: false };
     change(
         &store,
@@ -187,7 +188,7 @@ struct ModelHarness {
 
 impl ModelHarness {
     fn new() -> Self {
-        let seals = test_samples::seals(&[1]);
+        let seals = test_samples::record_sealer(&[1]);
         let replica = SingleReplica::default();
         let bootstrap_op = seals
             .bootstrap_op(/* keys_elsewhere */ false)
@@ -280,8 +281,8 @@ impl ModelHarness {
                 let opened = self.replace_with_empty_cluster();
                 self.merge(opened.state());
             }
-            // Before the feature level is raised, a cluster doesn't remember which keys it has
-            // deleted.
+            // Save nothing before the feature level is raised. Such a cluster doesn't remember its
+            // deletions, so `MergeSaved` would bring deleted keys back, unlike in the model.
             Step::Save if store.raft.with_state(State::level) == 0 => {}
             Step::Save => self.saved = Some(store.raft.with_state(State::for_snapshot)),
             Step::MergeSaved => self.saved.iter().for_each(|saved| self.merge(saved)),
@@ -345,7 +346,8 @@ impl ModelHarness {
             replica.apply(2, Op::RaiseLevel { level }).expect("raised");
         }
         self.store = RaftKeyStore::new(replica, seals).with_rules(RULES);
-        // The new cluster doesn't know which keys the former one has deleted.
+        // Drop the saved file. The new cluster doesn't know which keys the former one has deleted,
+        // so `MergeSaved` would bring them back.
         self.saved = None;
         opened
     }
@@ -377,7 +379,7 @@ impl ModelHarness {
         self.root += 1;
         // The former root key is given up, so nothing can open the saved snapshot file.
         self.saved = None;
-        seals.replace(&test_samples::seals(&[self.root, self.root - 1]));
+        seals.replace(&test_samples::record_sealer(&[self.root, self.root - 1]));
         let new = test_samples::root_key(self.root).id();
         let begin = raft.with_state(|state| seals.next_root_key_op(state, new));
         self.propose(begin.expect("a root key")).expect("begun");
@@ -399,7 +401,7 @@ impl ModelHarness {
         let epoch = raft.with_state(|state| state.current_root().expect("a root key").epoch);
         self.propose(Op::EndRootRotation { epoch })
             .expect("all records are re-encrypted");
-        seals.replace(&test_samples::seals(&[self.root]));
+        seals.replace(&test_samples::record_sealer(&[self.root]));
     }
 
     /// Checks that exactly the expected ciphertexts can be decrypted, and that HMACs don't change.

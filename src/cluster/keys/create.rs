@@ -15,11 +15,11 @@ use keswick_state_machine::{
 
 use crate::error::{failed, propose_error, unavailable};
 use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use crate::replica::{Replica, check_name_level};
+use crate::replica::{Replica, check_feature_level_for_name};
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies
-    /// `edit` to the new key.
+    /// `edit` to the new key, which sets attributes such as its description and tags.
     pub(crate) async fn create_sealed(
         &self,
         name: &str,
@@ -27,7 +27,7 @@ impl<R: Replica> RaftKeyStore<R> {
         create: impl Fn(String, KeyRecord) -> Result<Op, StoreError>,
         edit: Option<&KeyEdit>,
     ) -> Result<(), StoreError> {
-        check_name_level(&self.raft, name)
+        check_feature_level_for_name(&self.raft, name)
             .await
             .map_err(propose_error)?;
 
@@ -89,7 +89,7 @@ impl<R: Replica> RaftKeyStore<R> {
         if !has_schedule && edit.is_none() {
             return self.raft.propose(request_id, op).await;
         }
-        // An operation that creates no new key, such as the copy of a migration, gets no settings.
+        // Only a new key gets settings. A key that a migration copies into the cluster is not new.
         let Some(name) = op.key_created_by(request_id) else {
             return self.raft.propose(request_id, op).await;
         };
@@ -109,8 +109,8 @@ impl<R: Replica> RaftKeyStore<R> {
         proposals.extend(new_proposals(schedule.into_iter().chain(edit))?);
 
         let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
-        // Another request has used up the space for attributes since the caller checked it. Report
-        // that, although the key itself may have been created.
+        // The cluster has limited space for attributes. If another request has used it up since the
+        // caller checked, report that, although the key itself may have been created.
         if outcomes.contains(&Outcome::Rejected(Rejection::TooManyAttributes)) {
             return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
         }

@@ -1,7 +1,8 @@
-//! Erases deleted and expired keys from the members' disks on request.
+//! Wipes the keys that were deleted for good from the members' disks, on request.
 //!
-//! A *removed* key or version is deleted, but can still be restored, so it is not erased. A removed
-//! key can also be *added* to a newer key of the same name, which then decrypts its ciphertexts.
+//! A soft-deleted (*removed*) key or version can still be restored, so it stays on the disks until
+//! it expires. A removed key can also be *added* to a newer key of the same name, which then
+//! decrypts its ciphertexts.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,9 @@ use crate::replica::Replica;
 
 /// Maximum number of key names in a summary.
 const NAMES_MAX: usize = 20;
+
+/// Start of an iteration over all names. The empty name sorts before every other.
+const FIRST_NAME: &str = "";
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Makes all members erase deleted and expired keys now, and waits a short time for them.
@@ -47,16 +51,16 @@ impl<R: Replica> RaftKeyStore<R> {
 fn restorable_names(state: &State) -> BTreeSet<&str> {
     // An added key is in use again, so it doesn't wait to be restored.
     let with_removed_key = state
-        .removed_keys_from("")
+        .removed_keys_from(FIRST_NAME)
         .filter(|(_name, _id, key)| key.stage.added_to().is_none())
         .map(|(name, ..)| name);
 
     // Single versions can be removed too, also those of a key that is itself removed or added.
     let versions_of_current_keys = state
-        .versions_from("")
+        .versions_from(FIRST_NAME)
         .map(|(name, _number, version)| (name, version.stage));
     let versions_of_removed_keys = state
-        .removed_versions_from("")
+        .removed_versions_from(FIRST_NAME)
         .map(|(name, _id, _number, version)| (name, version.stage));
     let with_removed_version = versions_of_current_keys
         .chain(versions_of_removed_keys)

@@ -13,6 +13,9 @@
 //!
 //! The *feature level* is a number in the replicated state that says which operations the cluster
 //! may use. It is raised only when all members run a release that can read those operations.
+//!
+//! If a site (data center) is lost, a second site can *take over* the cluster. It may lack the
+//! newest keys until an operator *merges* the data of the lost site into it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +65,7 @@ pub struct RaftKeyStore<R: Replica = RaftHandle> {
     pub(crate) rules: KeyLifecycleSettings,
     /// Locks by name that serialize this node's rotations of a key, and its competing writes of a
     /// KV secret, which is stored like a key.
-    pub(crate) rotations: Arc<NameLocks>,
+    pub(crate) name_locks: Arc<NameLocks>,
 }
 
 /// Settings for the retention and automatic rotation of keys.
@@ -103,7 +106,7 @@ impl<R: Replica> RaftKeyStore<R> {
             seals,
             role: Role::Only,
             rules: KeyLifecycleSettings::default(),
-            rotations: Arc::default(),
+            name_locks: Arc::default(),
         }
     }
 
@@ -173,7 +176,8 @@ impl<R: Replica> RaftKeyStore<R> {
         match command.change {
             Change::Create(ref value, _) => {
                 let create = |name, record| Ok(Op::CreateKey { name, record });
-                self.create_sealed(name, value, create, None).await?;
+                self.create_sealed(name, value, create, /* edit */ None)
+                    .await?;
             }
             Change::CreateWith(ref value, ref edit) => {
                 self.create_edited(name, value, edit).await?;
@@ -241,7 +245,8 @@ impl<R: Replica> RaftKeyStore<R> {
                 record,
             })
         };
-        self.create_sealed(name.as_str(), value, create, None).await
+        self.create_sealed(name.as_str(), value, create, /* edit */ None)
+            .await
     }
 
     /// Deletes a key during a migration. `holder` must hold the lock on the key name.
@@ -320,7 +325,9 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Converts the error of a proposal that creates or deletes a key.
     pub(super) fn change_error(&self, error: ProposeError) -> StoreError {
         match (self.role, error) {
-            // Another node has taken over the key name lock and released it.
+            // The state machine reports `Changed` if this node no longer holds the lock on the key
+            // name. Its lease has run out and another node has taken over, so the client must
+            // retry, as after a timeout.
             (Role::Migrating, ProposeError::Rejected(Rejection::Changed)) => timeout_error(),
             (_, ProposeError::Rejected(Rejection::TooMany)) => key_limit_error(),
             (_, error) => propose_error(error),
@@ -355,7 +362,12 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         let name = name.as_str();
-        Box::pin(self.load(move |state| self.open_first_version(state, name), |_| true))
+        // Every key has a first version, so a key that was found never needs a read barrier.
+        let is_sufficient = |_: &SecretBytes| true;
+        Box::pin(self.load(
+            move |state| self.open_first_version(state, name),
+            is_sufficient,
+        ))
     }
 
     fn list<'a>(
@@ -406,18 +418,18 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         Box::pin(async move {
             let key = self.load(open, has_version).await?;
 
-            // After a second site has taken over the cluster, a missing version may still exist at
-            // the former site, so `check_complete` fails with a retryable error. Skip that check
-            // for a number outside the valid range, which callers pass only to make `load` catch up
-            // with the leader.
-            let is_missing = !has_version(&key) && (1..=KEY_VERSIONS_MAX).contains(&wanted);
-            if is_missing {
+            // A caller that only wants the latest state asks for a number that no version can have.
+            // Any other missing version may still exist at a lost site.
+            let wants_real_version = (1..=KEY_VERSIONS_MAX).contains(&wanted);
+            if wants_real_version && !has_version(&key) {
                 self.check_complete()?;
             }
             Ok(key)
         })
     }
 
+    /// Fails with a retryable error while the cluster may lack keys: after a takeover, until the
+    /// data of the lost site is merged.
     fn check_complete(&self) -> Result<(), StoreError> {
         if self.raft.with_state(State::awaits_merge) {
             Err(awaits_merge())

@@ -40,7 +40,7 @@ const CLUSTER_HOUR: Duration = Duration::from_secs(60 * 60);
 const USES_BATCH: usize = 256;
 
 /// Shortest time between two reports of keys that had not been used recently.
-const FIRST_USES_PAUSE: Duration = Duration::from_secs(1);
+const IDLE_KEY_REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Seconds within which a node normally reports a use.
 const USE_REPORT_SECONDS_MAX: i64 = 5 * 60;
@@ -163,6 +163,8 @@ pub async fn run_key_maintenance<R: Replica>(
     };
 
     let start_recording = async {
+        // This can wait until the node has settled. A later recording start time is harmless: it
+        // never makes a key look idle.
         tokio::time::sleep(ten_minutes).await;
         loop {
             store.start_use_recording().await;
@@ -172,7 +174,7 @@ pub async fn run_key_maintenance<R: Replica>(
 
     tokio::join!(
         start_recording,
-        store.record_first_uses(&uses),
+        store.record_uses_of_idle_keys(&uses),
         record_uses,
         run_clock(&store, hour.0, &recorder, &drop_from_cache)
     );
@@ -255,11 +257,12 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Commits the uses of key versions that were idle as soon as they occur, so that `kes key rm`
     /// doesn't mistake a key for unused. Never returns.
-    async fn record_first_uses(&self, unreported: &UnreportedKeyUses) {
+    async fn record_uses_of_idle_keys(&self, unreported: &UnreportedKeyUses) {
         loop {
+            // Wait until a request has put a new use into the queue.
             unreported.until_recorded().await;
 
-            let (first_uses, other_uses): (Vec<_>, _) = self.raft.with_state(|state| {
+            let (uses_of_idle_keys, other_uses): (Vec<_>, _) = self.raft.with_state(|state| {
                 unreported.take().into_iter().partition(|key_use| {
                     let recorded = state.last_use(&key_use.name, key_use.number);
                     recorded.is_none_or(|recorded| {
@@ -269,48 +272,35 @@ impl<R: Replica> RaftKeyStore<R> {
             });
             unreported.put_back(other_uses);
 
-            self.commit_uses(first_uses, unreported).await;
-            tokio::time::sleep(FIRST_USES_PAUSE).await;
+            self.commit_uses(uses_of_idle_keys, unreported).await;
+            tokio::time::sleep(IDLE_KEY_REPORT_PAUSE).await;
         }
     }
 
-    /// On the leader, notes for each key since when its uses are recorded, unless the key has such
-    /// a start already.
+    /// On the leader, gives each key a *recording start time* unless it has one. That is the hour
+    /// since which the key's uses are recorded.
     ///
     /// A key without a recorded use may have been used before the cluster began to record uses. The
-    /// start shows for how long such a key has certainly been idle.
+    /// recording start time shows for how long such a key has certainly been idle.
     async fn start_use_recording(&self) {
-        // `next` is the name at which the next batch of keys begins. The empty name precedes all
-        // keys.
-        let mut next = Some(String::new());
-        while let Some(from) = next.take()
+        // The empty name precedes all keys.
+        let mut next_name = Some(String::new());
+        while let Some(first_name) = next_name.take()
             && self.raft.is_leader()
         {
-            let start = LastUse {
+            let now = LastUse {
                 hour: u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default(),
                 operations: 0,
             };
 
-            // A start is stored like a use, under the reserved version number `RECORDING_START`.
-            let starts = self.raft.with_state(|state| {
-                let names = || state.keys_from(&from).map(|(name, _)| name);
-                next = names().nth(USES_BATCH).map(str::to_owned);
-                let names_without_start = names()
-                    .take(USES_BATCH)
-                    .filter(|name| state.needs_recording_start(name));
-                names_without_start
-                    .map(|name| KeyUse {
-                        name: name.to_owned(),
-                        number: RECORDING_START,
-                        last: start,
-                    })
-                    .collect()
-            });
+            let (batch, name_after_batch) = self
+                .raft
+                .with_state(|state| recording_start_batch(state, &first_name, now));
+            next_name = name_after_batch;
 
-            // Pass a throwaway queue, so that starts that can't be committed are dropped. The next
-            // call stores them with a later hour.
-            self.commit_uses(starts, &UnreportedKeyUses::default())
-                .await;
+            // Pass a throwaway queue, so that a batch that can't be committed is dropped. The next
+            // call builds it again with a later hour.
+            self.commit_uses(batch, &UnreportedKeyUses::default()).await;
             tokio::task::yield_now().await;
         }
     }
@@ -469,6 +459,29 @@ impl<R: Replica> RaftKeyStore<R> {
             result => result.map(|()| true),
         }
     }
+}
+
+/// Examines a batch of keys from `first_name` on. Returns the updates that set the recording start
+/// time to `now` for the keys that lack one, and the name at which the next batch begins, if any.
+fn recording_start_batch(
+    state: &State,
+    first_name: &str,
+    now: LastUse,
+) -> (Vec<KeyUse>, Option<String>) {
+    let names = || state.keys_from(first_name).map(|(name, _)| name);
+    let next_name = names().nth(USES_BATCH).map(str::to_owned);
+
+    // The time is stored like a use, under the reserved version number `RECORDING_START`.
+    let batch = names()
+        .take(USES_BATCH)
+        .filter(|name| state.needs_recording_start(name))
+        .map(|name| KeyUse {
+            name: name.to_owned(),
+            number: RECORDING_START,
+            last: now,
+        })
+        .collect();
+    (batch, next_name)
 }
 
 /// Corrects the `hour` of a recent use, which comes from this node's clock, with the `time` of the

@@ -21,7 +21,7 @@ use keswick_keystore::versions::{DeletedPage, RemovedKeySummary, not_restorable}
 use keswick_keystore::{StoreError, VersionedStore};
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::level::{
-    KEY_VERSIONS_LEVEL, MEMBER_RECORDS_LEVEL, REMOVED_KEY_RULES_LEVEL,
+    KEY_VERSIONS_LEVEL, Level, MEMBER_RECORDS_LEVEL, REMOVED_KEY_RULES_LEVEL,
 };
 use keswick_state_machine::{
     ADDED_KEYS_MAX, Op, Rejection, RemovedStage, RequestId, SealedVersion, State,
@@ -31,20 +31,25 @@ use crate::error::{failed, propose_error, unavailable};
 use crate::keys::added_versions::restorable_versions;
 use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
 use crate::keys::versions::{first_version, open_version, seal_version};
-use crate::replica::{Replica, check_name_level};
+use crate::replica::{Replica, check_feature_level_for_name};
 use crate::root_key::seals::{RecordSealer, SealError};
+
+/// Feature level from which the cluster has the operation `CompleteDeletion`.
+const TWO_STEP_DELETION_LEVEL: Level = MEMBER_RECORDS_LEVEL;
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Deletes a key. The key stays restorable if the retention settings and the feature level
     /// allow it.
     ///
-    /// Without a retention period, the key is purged as soon as all members know of the deletion.
-    /// If one doesn't, it may still encrypt with the key, so the purge is left to
-    /// `super::maintenance`.
+    /// Without a retention period, the deletion has two steps, because a member that doesn't know
+    /// of it may still encrypt with the key. The key is first removed for 0 hours, and is purged
+    /// once all members have applied that. If the second step fails, `super::maintenance` purges
+    /// the key later.
     pub(crate) async fn delete_key(&self, name: &str) -> Result<(), StoreError> {
+        // This is the configured retention, or 0 if the feature level is too low to keep removed
+        // keys.
         let hours = self.retention_hours();
-        // Below this level, the cluster lacks `CompleteDeletion`, so delete the key in one step.
-        if hours == 0 && self.raft.with_state(State::level) < MEMBER_RECORDS_LEVEL {
+        if hours == 0 && self.raft.with_state(State::level) < TWO_STEP_DELETION_LEVEL {
             return self
                 .remove(Op::DeleteKey {
                     name: name.to_owned(),
@@ -59,11 +64,16 @@ impl<R: Replica> RaftKeyStore<R> {
         })
         .await?;
 
+        if hours > 0 {
+            return Ok(());
+        }
+
+        // Second step: purge the key that was just removed for 0 hours.
         let expiring = self.raft.with_state(|state| state.expiring_keys_of(name));
-        let may_purge_now = hours == 0 && self.raft.until_applied_by_all().await;
-        if may_purge_now {
+        let is_known_to_all = self.raft.until_applied_by_all().await;
+        if is_known_to_all {
             for key in expiring {
-                // Ignore the error: the key is deleted, and expires with the current hour.
+                // Ignore the error: the key is already removed, and the maintenance purges it.
                 let _ = self
                     .propose_change(Op::CompleteDeletion {
                         name: name.to_owned(),
@@ -80,12 +90,15 @@ impl<R: Replica> RaftKeyStore<R> {
     /// period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
-        let check_space = |state: &State| {
-            let exists = state.key(name).is_some();
-            Ok(exists.then(|| state.can_keep_removed(name)))
-        };
-        let has_space = self.load_or_not_found(check_space).await?;
+        let has_space = self
+            .load_or_not_found(|state: &State| match state.key(name) {
+                Some(_) => Ok(Some(state.can_keep_removed(name))),
+                // `load_or_not_found` turns this into `NotFound`.
+                None => Ok(None),
+            })
+            .await?;
 
+        // Check the setting and the feature level separately, so that the error names the cause.
         let hours = self.configured_retention();
         let level = self.raft.with_state(State::level);
         if hours == 0 {
@@ -110,7 +123,6 @@ impl<R: Replica> RaftKeyStore<R> {
 
         let name = name.to_owned();
         let deleted_at = Timestamp::now();
-        // The state machine rejects both operations while the keys are not in the cluster.
         let op = if level >= REMOVED_KEY_RULES_LEVEL {
             // The state machine rejects this operation if it has no space to keep the key.
             Op::RemoveKeyRestorably {
@@ -131,6 +143,8 @@ impl<R: Replica> RaftKeyStore<R> {
             return Err(no_space_error());
         };
 
+        // The state machine rejects the operation if the keys are in an external keystore, or are
+        // being moved there.
         let request_id = request_id().map_err(propose_error)?;
         match self.raft.propose(request_id, op).await {
             Ok(_) => Ok(hours),
@@ -153,16 +167,16 @@ impl<R: Replica> RaftKeyStore<R> {
             let prefix = prefix.as_str();
             let start = start.as_deref();
 
-            // List the keys named exactly `prefix` on the first page. A later page can't start with
-            // them, because a continuation token needs at least one character after the prefix.
+            // `deleted_names` sorts by record ID, which is the name, a dot and a suffix. The name
+            // that equals `prefix` thus need not come first: `my-key.1` precedes `my.1`.
+            //
+            // But clients get only the part of a name after `prefix` to continue with, and that
+            // part can't be empty. So no later page can start with `prefix` itself. List it first.
             let mut summaries = match start {
                 Some(_) => Vec::new(),
                 None => removed_keys_newest_first(state, prefix),
             };
 
-            // The other names follow in the order of their record IDs, which are the name, a dot
-            // and a suffix. So `my-key` precedes `my`, because a hyphen sorts before a dot.
-            //
             // `deleted_names` repeats a name for each of its removed keys. List each name once.
             let mut last_name = prefix;
             for name in state.deleted_names(prefix, start) {
@@ -304,7 +318,7 @@ impl<R: Replica> RaftKeyStore<R> {
         id: RequestId,
         to: &str,
     ) -> Result<(), StoreError> {
-        check_name_level(&self.raft, to)
+        check_feature_level_for_name(&self.raft, to)
             .await
             .map_err(propose_error)?;
 
@@ -334,29 +348,31 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Checks that the key `removed` can become part of the key `current`, which requires that neither
-/// is a signing key. A part only decrypts, so a signing key would never sign again, although
-/// verifiers may trust only its public key.
+/// Checks that neither of two keys is a signing key, before the removed one is added to the current
+/// one. An added key can't sign, and verifiers may trust only its public key.
 fn check_both_encrypt(
     state: &State,
     name: &str,
-    removed: RequestId,
-    current: RequestId,
+    removed_id: RequestId,
+    current_id: RequestId,
 ) -> Result<(), StoreError> {
-    let (current, removed) = state
+    let current = state
         .key(name)
-        .filter(|key| key.request_id == current)
-        .zip(state.removed_record(name, removed))
+        .filter(|key| key.request_id == current_id)
+        .ok_or(StoreError::NotFound)?;
+    let removed = state
+        .removed_record(name, removed_id)
         .ok_or(StoreError::NotFound)?;
 
-    match current.signing_type().or(removed.key.signing_type()) {
-        None => Ok(()),
-        Some(_) => Err(StoreError::Refused(
+    let has_signing_key = current.signing_type().is_some() || removed.key.signing_type().is_some();
+    if has_signing_key {
+        return Err(StoreError::Refused(
             "a signing key cannot be combined with another key; restore the removed key under \
              another name with --as, or remove the current key and restore the other with --id"
                 .to_owned(),
-        )),
+        ));
     }
+    Ok(())
 }
 
 /// Returns metadata for the removed keys with the given name, most recently removed first.
@@ -412,13 +428,14 @@ fn move_op(
 ) -> Result<Op, SealError> {
     let added_ids = state.added_keys(name, key).map(|(id, _)| id);
     let reseal = |id| Ok::<_, SealError>((id, reseal_for_name(state, seals, name, id, to)?));
-    let mut sealed_keys = added_ids.map(reseal).collect::<Result<Vec<_>, _>>()?;
+    let sealed_added_keys = added_ids.map(reseal).collect::<Result<Vec<_>, _>>()?;
     let (_, sealed) = reseal(key)?;
 
     let name = name.to_owned();
     let to = to.to_owned();
-    // `RestoreKeyGroupAs` also moves the added keys, but lower feature levels lack it.
-    if sealed_keys.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
+    // `RestoreKeyGroupAs` also moves the added keys, but lower feature levels lack it. There, the
+    // state machine rejects `RestoreKeyAs` for a key that has added keys.
+    if sealed_added_keys.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
         return Ok(Op::RestoreKeyAs {
             name,
             key,
@@ -427,12 +444,13 @@ fn move_op(
         });
     }
 
-    sealed_keys.push((key, sealed));
+    let mut sealed_group = sealed_added_keys;
+    sealed_group.push((key, sealed));
     Ok(Op::RestoreKeyGroupAs {
         name,
         key,
         to,
-        sealed: sealed_keys,
+        sealed: sealed_group,
     })
 }
 

@@ -56,8 +56,8 @@ const VERSION_KIND: &str = "key version";
 /// How long a rotation waits for other rotations of its key.
 const ROTATION_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Number of attempts to add a version that are made even after `ROTATION_WAIT_MAX`. A rotation of
-/// the root key alone can make that many necessary.
+/// Minimum number of attempts to add a version, even past the deadline. An attempt also fails if
+/// the root key changes concurrently, and that must not make the request fail.
 const ROTATION_ATTEMPTS_MIN: usize = SEAL_ATTEMPTS_MAX;
 
 /// Maximum number of attempts to add a version. An attempt fails if another node has added one
@@ -115,6 +115,47 @@ struct NextVersion {
     signing_type: Option<SigningKeyType>,
 }
 
+/// The key material for a new version.
+struct NewMaterial {
+    value: SecretBytes,
+    /// Type of the key pair in `value`, or `None` if `value` is an encryption key.
+    signing_type: Option<SigningKeyType>,
+}
+
+impl NewMaterial {
+    /// Replaces the material unless it suits a key of `signing_type`. A signing key gets a new key
+    /// pair, and an encryption key gets `encryption_key`.
+    async fn adapt_to(
+        &mut self,
+        signing_type: Option<SigningKeyType>,
+        encryption_key: &SecretBytes,
+    ) -> Result<(), StoreError> {
+        if signing_type != self.signing_type {
+            self.value = new_version(signing_type, encryption_key).await?;
+            self.signing_type = signing_type;
+        }
+        Ok(())
+    }
+}
+
+/// Waits for `lock` and returns its guard, or `None` if `deadline` passes first.
+async fn lock_before<G>(deadline: Instant, lock: impl Future<Output = G>) -> Option<G> {
+    let mut lock = pin!(lock);
+    match lock.as_mut().now_or_never() {
+        // The lock was free, so no timer is needed.
+        Some(guard) => Some(guard),
+        None => timeout_at(deadline, lock).await.ok(),
+    }
+}
+
+/// Returns the time since which all uses of the key `name` have been recorded, if that is known.
+fn uses_recorded_since(state: &State, name: &str) -> Option<Timestamp> {
+    // `RECORDING_START` is no real version. Its "last use" is the hour in which recording began.
+    let first_hour = state.last_use(name, RECORDING_START)?.hour;
+    let first_full_hour = i64::from(first_hour) + 1;
+    Some(Timestamp::from_seconds(first_full_hour * 3600))
+}
+
 /// Converts a key's last-use time from hours since the Unix epoch to a timestamp.
 fn last_use(last: LastUse) -> stored::LastUse {
     stored::LastUse {
@@ -165,11 +206,7 @@ impl<R: Replica> RaftKeyStore<R> {
         }
 
         let mut opened = self.open_key(state, name, key)?;
-        // The hour since which the key's uses are recorded is stored like a use of the reserved
-        // version `RECORDING_START`. Recording began during that hour, so report the hour's end.
-        opened.uses_recorded_since = state
-            .last_use(name, RECORDING_START)
-            .map(|start| Timestamp::from_seconds((i64::from(start.hour) + 1) * 3600));
+        opened.uses_recorded_since = uses_recorded_since(state, name);
         Ok(Some(StoredKey { added, ..opened }))
     }
 
@@ -263,24 +300,19 @@ impl<R: Replica> RaftKeyStore<R> {
         value: &SecretBytes,
     ) -> Result<NextVersion, StoreError> {
         let lock = self
-            .rotations
+            .name_locks
             .lock(KeyName::parse(name).ok_or(StoreError::NotFound)?);
         let deadline = Instant::now() + ROTATION_WAIT_MAX;
-        // Wait for this node's other rotations of the key.
-        let mut lock = pin!(lock);
-        let _guard = match lock.as_mut().now_or_never() {
-            // The lock was free, so no timer is needed.
-            Some(guard) => Some(guard),
-            // After the deadline, continue without the lock. The other rotations may hang because
-            // the cluster is unavailable, and this one should then report that error.
-            None => timeout_at(deadline, lock).await.ok(),
-        };
+        // Wait for this node's other rotations of the key. After the deadline, continue without the
+        // lock: they may hang because the cluster is unavailable, and this one should then report
+        // that error.
+        let _guard = lock_before(deadline, lock).await;
 
         let request_id = request_id().map_err(propose_error)?;
-        // The caller's `value` suits an encryption key. If the key turns out to be a signing key,
-        // the loop generates a key pair of that type instead.
-        let mut material = value.clone();
-        let mut material_signing_type = None;
+        let mut material = NewMaterial {
+            value: value.clone(),
+            signing_type: None,
+        };
         for attempt in 0..ROTATION_ATTEMPTS_MAX {
             if attempt >= ROTATION_ATTEMPTS_MIN && Instant::now() > deadline {
                 break;
@@ -297,14 +329,11 @@ impl<R: Replica> RaftKeyStore<R> {
             check_memory(&self.raft).await?;
 
             // Check the type in every attempt, because another key may have taken the name.
-            if next.signing_type != material_signing_type {
-                material = new_version(next.signing_type, value).await?;
-                material_signing_type = next.signing_type;
-            }
+            material.adapt_to(next.signing_type, value).await?;
 
             let sealed = self.raft.with_state(|state| {
                 require_level(state, KEY_VERSIONS_LEVEL)?;
-                seal_version(&self.seals, state, name, number, &material).map_err(failed)
+                seal_version(&self.seals, state, name, number, &material.value).map_err(failed)
             });
             let op = Op::AddVersion {
                 name: name.to_owned(),

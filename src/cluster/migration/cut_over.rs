@@ -1,5 +1,9 @@
 //! Switches a migration to the new keystore after a final comparison of all keys.
 //!
+//! A migration moves the keys either from an external keystore *into* the cluster, or *out of* the
+//! cluster. After a migration out of it, the cluster keeps its former keys for a while as *removed*
+//! keys, which an operator can still restore.
+//!
 //! The comparison can outlast the request timeout, so it runs in the background on the node that
 //! received the request. The request waits for the result as long as it can.
 
@@ -54,8 +58,8 @@ enum CutOverState {
 struct CutOverRequest {
     /// ID of the migration.
     migration: RequestId,
-    /// Whether to cut over even if the old external keystore is unreachable, or if the keys that
-    /// leave the cluster can't be kept there as removed keys.
+    /// Whether to cut over in spite of a risk. Into the cluster, the risk is that the external
+    /// keystore is unreachable. Out of it, the risk is that the cluster can't keep its former keys.
     force: bool,
 }
 
@@ -213,9 +217,11 @@ async fn propose_cut_over(
     }
 }
 
-/// Chooses the operation that ends `migration`. `CutOver` keeps the keys that leave the cluster
-/// restorable for a while, but needs a feature level and space. `EndMigration` deletes those keys,
-/// so the operator must ask for it with `force`.
+/// Chooses the operation that ends `migration`:
+///
+/// * `CutOver`, if the cluster has the feature level and the space to keep its former keys.
+/// * Otherwise `EndMigration` for a migration into the cluster, which deletes no keys.
+/// * Otherwise `EndMigration` only with `force`, because it deletes the cluster's keys for good.
 fn cut_over_op(state: &State, migration: Migration, force: bool) -> Result<Op, CutOverError> {
     let id = migration.id;
     if state.can_keep_keys_after_migration() {
@@ -336,9 +342,19 @@ mod tests {
     use super::*;
     use crate::test_samples;
 
+    /// Returns a cluster with `key_count` keys, named `key-0`, `key-1` and so on.
+    fn cluster_with_keys(key_count: u32) -> State {
+        let (root_key_byte, key_bytes) = (1, 1);
+        test_samples::cluster(
+            &test_samples::record_sealer(&[root_key_byte]),
+            key_count,
+            key_bytes,
+        )
+    }
+
     #[test]
     fn only_a_forced_cut_over_deletes_keys_that_the_cluster_cannot_keep() {
-        let state = test_samples::cluster(&test_samples::seals(&[1]), 3, 1);
+        let state = cluster_with_keys(3);
         assert!(!state.can_keep_keys_after_migration());
         let outward = Migration {
             id: 7,
@@ -350,7 +366,7 @@ mod tests {
             ..outward
         };
 
-        let unforced = cut_over_op(&state, outward, false);
+        let unforced = cut_over_op(&state, outward, /* force */ false);
         assert!(matches!(unforced, Err(CutOverError::KeysNotKept)));
 
         for (migration, force) in [(outward, true), (inward, false)] {
@@ -361,9 +377,11 @@ mod tests {
 
     #[test]
     fn created_deleted_and_replaced_keys_have_changed() {
-        let seals = test_samples::seals(&[1]);
-        let before = test_samples::cluster(&seals, 3, 1);
-        let mut after = test_samples::cluster(&seals, 4, 1);
+        // `key-3` is created.
+        let before = cluster_with_keys(3);
+        let mut after = cluster_with_keys(4);
+
+        // `key-0` is deleted, and `key-1` is deleted and created again.
         for (request_id, number) in [(900, 0), (901, 1)] {
             let name = format!("key-{number}");
             test_samples::apply(&mut after, request_id, Op::DeleteKey { name });
@@ -371,6 +389,7 @@ mod tests {
         let record = before.key("key-1").expect("a key").clone();
         let name = "key-1".to_owned();
         test_samples::apply(&mut after, 902, Op::CreateKey { name, record });
+
         let expected = ["key-0", "key-1", "key-3"];
         assert_eq!(changed_keys(&before, &after), expected);
         assert_eq!(changed_keys(&after, &before), expected);

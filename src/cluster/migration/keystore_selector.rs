@@ -77,7 +77,7 @@ impl<R: Replica> KeyStoreSelector<R> {
         };
 
         let external = MigrationSide::External(&*self.external);
-        let records = MigrationSide::Records(&self.records);
+        let records = MigrationSide::Cluster(&self.records);
         let (from, to) = if migration.into_cluster {
             (external, records)
         } else {

@@ -33,6 +33,17 @@ use crate::replica::Replica;
 /// Maximum number of attempts of a request. An attempt is repeated if the keys moved while it ran.
 const LOCATION_ATTEMPTS_MAX: usize = 8;
 
+/// Lets [`MigratableKeyStore::read`] return every successful result without a read barrier.
+fn never_confirm<T>(_result: &T) -> bool {
+    false
+}
+
+/// Makes [`MigratableKeyStore::read`] confirm every result with a read barrier. Listings need that,
+/// because clients assume that what a listing omits doesn't exist.
+fn always_confirm<T>(_result: &T) -> bool {
+    true
+}
+
 /// Keystore whose keys are in the cluster, in an external keystore, or migrating between the two.
 pub struct MigratableKeyStore<R: Replica = RaftHandle> {
     replica: R,
@@ -103,13 +114,12 @@ impl<R: Replica> MigratableKeyStore<R> {
     /// Runs `read` on the keystore that currently holds the keys, and retries if the keys moved in
     /// the meantime.
     ///
-    /// `is_absence` identifies successful results that mean "not found". Like a `NotFound` error,
-    /// they are trusted only if the keys didn't move. Every listing is such a result, because
-    /// clients assume that the keys which it omits don't exist.
+    /// A `NotFound` error is returned only after a read barrier has confirmed that the keys didn't
+    /// move. `needs_confirmation` selects the successful results that need the same check.
     async fn read<'a, T>(
         &'a self,
         read: impl Fn(&'a dyn VersionedStore) -> StoreFuture<'a, T>,
-        is_absence: impl Fn(&T) -> bool,
+        needs_confirmation: impl Fn(&T) -> bool,
     ) -> Result<T, StoreError> {
         for _ in 0..LOCATION_ATTEMPTS_MAX {
             // A node that has been out of contact with a quorum for too long may have missed a
@@ -121,7 +131,7 @@ impl<R: Replica> MigratableKeyStore<R> {
             let location = self.location();
             let result = read(self.store(location)).await;
             match &result {
-                Ok(value) if !is_absence(value) => return result,
+                Ok(value) if !needs_confirmation(value) => return result,
                 Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
                     self.replica.read_barrier().await.map_err(unavailable)?;
                 }
@@ -158,7 +168,7 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
-        Box::pin(self.read(KeyStore::status, |_| false))
+        Box::pin(self.read(KeyStore::status, never_confirm))
     }
 
     fn circuit(&self) -> Option<CircuitView> {
@@ -201,7 +211,7 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.read(move |store| store.get(name), |_| false))
+        Box::pin(self.read(move |store| store.get(name), never_confirm))
     }
 
     fn list<'a>(
@@ -210,11 +220,14 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         start: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Page> {
-        Box::pin(self.read(move |store| store.list(prefix, start, limit), |_| true))
+        Box::pin(self.read(
+            move |store| store.list(prefix, start, limit),
+            always_confirm,
+        ))
     }
 
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
-        Box::pin(self.read(move |store| store.sample(limit), |_| true))
+        Box::pin(self.read(move |store| store.sample(limit), always_confirm))
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {
@@ -231,8 +244,9 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
     }
 
     fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        // Only client requests read from this keystore. Where they need the newest value, `get`
-        // already returns it.
+        // `get_newest` must not return a deleted key from a lagging replica of an external
+        // keystore. Both wrapped keystores implement it as `get`, which already guards against
+        // that.
         self.get(name)
     }
 }
@@ -273,7 +287,7 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
     ) -> StoreFuture<'a, DeletedPage> {
         Box::pin(self.read(
             move |store| store.list_deleted(prefix, start, limit),
-            |_| true,
+            always_confirm,
         ))
     }
 
@@ -299,7 +313,10 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
         start: &'a str,
         limit: usize,
     ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
-        Box::pin(self.read(move |store| store.list_aliases(start, limit), |_| true))
+        Box::pin(self.read(
+            move |store| store.list_aliases(start, limit),
+            always_confirm,
+        ))
     }
 }
 

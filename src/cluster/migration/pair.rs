@@ -11,6 +11,9 @@
 //!   the source's key, so the source is changed last. If the deletion stops in between, no client
 //!   has seen the key disappear.
 //! * A node that takes over an abandoned deletion or copy makes the target match the source.
+//!
+//! A *refusal* is an error after which the keystore is certainly unchanged. After any other error,
+//! the change may still take effect.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -32,7 +35,7 @@ pub(crate) enum MigrationSide<'a, R: Replica> {
     External(&'a dyn KeyStore),
     /// The cluster's own keystore. The state machine rejects changes from a node that has lost its
     /// lock.
-    Records(&'a RaftKeyStore<R>),
+    Cluster(&'a RaftKeyStore<R>),
 }
 
 /// Source and target of a migration.
@@ -48,7 +51,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
     pub(crate) fn store(&self) -> &'a dyn KeyStore {
         match self {
             Self::External(store) => *store,
-            Self::Records(records) => *records,
+            Self::Cluster(records) => *records,
         }
     }
 
@@ -78,7 +81,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
                     .run_within_lease(store.create(name, value.clone()))
                     .await
             }
-            Self::Records(records) => {
+            Self::Cluster(records) => {
                 let creation = records.create_as_holder(claim.holder(), name, value);
                 claim.run_within_lease(creation).await
             }
@@ -96,7 +99,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
                 let command = KeyCommand::new(name, Change::Delete);
                 claim.run_within_lease(store.change(&command)).await
             }
-            Self::Records(records) => claim
+            Self::Cluster(records) => claim
                 .run_within_lease(records.delete_as_holder(claim.holder(), name))
                 .await
                 .map(Into::into),
@@ -116,15 +119,15 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
     ) -> Result<KeyCreationOutcome, StoreError> {
         match self.create(claim, name, value).await {
             Ok(()) if self.store().properties().has_atomic_create => {
-                return Ok(KeyCreationOutcome::Value);
+                return Ok(KeyCreationOutcome::Stored);
             }
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
         }
 
         match is_written_value(self.get(claim, name).await, value) {
-            Ok(true) => Ok(KeyCreationOutcome::Value),
-            Ok(false) => Ok(KeyCreationOutcome::Other),
+            Ok(true) => Ok(KeyCreationOutcome::Stored),
+            Ok(false) => Ok(KeyCreationOutcome::NameTaken),
             // The key was deleted again, or the read returned stale data.
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => Err(cluster_unavailable(
                 "the key disappeared while it was being created",
@@ -160,13 +163,22 @@ pub(crate) enum WriteBack {
     Write,
 }
 
+/// What [`MigrationPair::write_back`] has found under a key name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WriteBackFinding {
+    /// Only the target had the key.
+    OnlyInTarget,
+    /// The source has the same key, or the target has no key.
+    NothingToWrite,
+}
+
 /// Which value is stored under a key name after an attempt to create the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum KeyCreationOutcome {
     /// The requested value is stored.
-    Value,
+    Stored,
     /// A different value was already stored.
-    Other,
+    NameTaken,
 }
 
 /// Treats `NotFound` as a successful deletion.
@@ -180,8 +192,9 @@ fn ignore_not_found(result: Result<ChangeOutcome, StoreError>) -> Result<(), Sto
 impl<R: Replica> MigrationPair<'_, R> {
     /// Stores `value` in both keystores, unless the source has a different value.
     ///
-    /// A failure to remove the value from the target again is reported as a temporary error. The
-    /// caller then keeps the lock, and the node that takes it over cleans up.
+    /// The target is written first. If the source then rejects the key, the copy in the target is
+    /// removed. If that removal fails, the error is a temporary one. The caller then keeps the
+    /// lock, and the node that takes it over cleans up.
     pub(crate) async fn create(
         &self,
         claim: &HeldClaim,
@@ -198,30 +211,32 @@ impl<R: Replica> MigrationPair<'_, R> {
                 self.remove_copy(claim, name, Some(value))
                     .await
                     .map_err(cluster_unavailable)?;
-                return Ok(KeyCreationOutcome::Other);
+                return Ok(KeyCreationOutcome::NameTaken);
             }
             Err(error) => return Err(error),
         }
 
-        if self.to.write(claim, name, value).await? == KeyCreationOutcome::Other {
+        if self.to.write(claim, name, value).await? == KeyCreationOutcome::NameTaken {
             return Err(Conflict::Differs.error());
         }
 
         match self.from.write(claim, name, value).await {
-            Ok(KeyCreationOutcome::Value) => Ok(KeyCreationOutcome::Value),
+            Ok(KeyCreationOutcome::Stored) => Ok(KeyCreationOutcome::Stored),
             // This only happens if a writer outside this cluster changes the source.
-            Ok(KeyCreationOutcome::Other) => {
+            Ok(KeyCreationOutcome::NameTaken) => {
                 self.remove_copy(claim, name, Some(value))
                     .await
                     .map_err(cluster_unavailable)?;
-                Ok(KeyCreationOutcome::Other)
+                Ok(KeyCreationOutcome::NameTaken)
             }
+            // The source certainly lacks the key, so undo the write to the target.
             Err(error) if is_refusal(&error) => {
                 self.remove_copy(claim, name, Some(value))
                     .await
                     .map_err(cluster_unavailable)?;
                 Err(error)
             }
+            // The source may still store the key, so the copy stays until the lock is taken over.
             Err(error) => Err(error),
         }
     }
@@ -263,8 +278,9 @@ impl<R: Replica> MigrationPair<'_, R> {
             .map_err(cluster_unavailable)?;
 
         match self.from.delete(claim, name).await {
-            // The target's copy is already gone. Report a temporary error so that the lock stays
-            // held. The node that takes over the lock then copies the key again.
+            // The source keeps the key, but the target's copy is already gone. Report a temporary
+            // error so that the lock stays held. The node that takes over the lock then copies the
+            // key again.
             Err(error) if is_refusal(&error) => Err(cluster_unavailable(error)),
             result => result,
         }
@@ -321,12 +337,14 @@ impl<R: Replica> MigrationPair<'_, R> {
             ReconcileStep::Copy(value) => self.to.write_copy(claim, name, &value).await?,
         }
 
-        // `Copied` stands for any change of the target, including a removal.
+        // Callers only need to know that the target has changed, so a removal counts as `Copied`
+        // too.
         Ok(ReconcileOutcome::Copied)
     }
 
-    /// Returns whether only the target had the key `name`, and writes it to the source if `mode`
-    /// says so.
+    /// Finds out whether only the target has the key `name`, and writes it back to the source if
+    /// `mode` says so. A roll-back needs this, because the source may have lost a key since it was
+    /// copied, for example in a restore from a backup.
     ///
     /// Never overwrites an entry. Fails with a [`Conflict`] if the source has another value, and
     /// with [`StoreError::Deleted`] if a deleted entry occupies the name.
@@ -335,16 +353,17 @@ impl<R: Replica> MigrationPair<'_, R> {
         claim: &HeldClaim,
         name: KeyName<'_>,
         mode: WriteBack,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<WriteBackFinding, StoreError> {
         let value = match self.to.get_key(claim, name).await {
-            Err(StoreError::NotFound) => return Ok(false),
-            // Earlier releases also copied the entries of other programs.
-            Err(error) if error.is_foreign_entry() => return Ok(false),
+            Err(StoreError::NotFound) => return Ok(WriteBackFinding::NothingToWrite),
+            // The entry is no key, so it needs no rescue. An earlier release has copied it from
+            // another program that shares the source.
+            Err(error) if error.is_foreign_entry() => return Ok(WriteBackFinding::NothingToWrite),
             result => result?,
         };
 
         match is_written_value(self.from.get(claim, name).await, &value) {
-            Ok(true) => return Ok(false),
+            Ok(true) => return Ok(WriteBackFinding::NothingToWrite),
             Ok(false) => return Err(Conflict::Differs.error()),
             Err(StoreError::NotFound) => {}
             Err(error) => return Err(error),
@@ -353,7 +372,7 @@ impl<R: Replica> MigrationPair<'_, R> {
         if mode == WriteBack::Write {
             self.from.write_copy(claim, name, &value).await?;
         }
-        Ok(true)
+        Ok(WriteBackFinding::OnlyInTarget)
     }
 
     /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it

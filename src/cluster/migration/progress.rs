@@ -1,5 +1,8 @@
 //! This node's progress in a migration, which the operator's requests share with the background
 //! tasks.
+//!
+//! A migration copies all keys between an external keystore and the cluster. It ends with a
+//! *cut-over* to the new location, or with a *roll-back* to the old one.
 
 use keswick_keystore::migration::{CopyProgress, CopyState};
 use keswick_state_machine::{KeyLocation, RequestId};
@@ -25,9 +28,9 @@ impl MigrationProgress {
         self.cut_over.request(migration, force);
     }
 
-    /// Asks this node to roll back a migration into the cluster, and waits until it has proposed or
-    /// refused that. Replaces a request to cut over. The roll-back continues if the future is
-    /// dropped.
+    /// Asks this node to roll back a migration whose target is the cluster. Waits until the node
+    /// has proposed the roll-back to Raft, or has refused it. Replaces a request to cut over. The
+    /// roll-back continues if the future is dropped.
     pub(crate) async fn roll_back(
         &self,
         migration: RequestId,
@@ -63,9 +66,14 @@ impl MigrationProgress {
         match location {
             // Keep the whole report, because it shows why the cut-over was rejected.
             KeyLocation::Migrating(migration) if self.cut_over.is_rejected(migration.id) => {}
-            // Keep only the list of the entries that this migration has skipped.
-            KeyLocation::Migrating(migration) => self.copying.end(Some(migration.id)),
-            KeyLocation::InCluster | KeyLocation::Elsewhere => self.copying.end(None),
+            // `end` keeps the list of skipped entries for the migration that is still in progress.
+            KeyLocation::Migrating(migration) => {
+                self.copying.end(/* current */ Some(migration.id));
+            }
+            // No migration is in progress, so nothing is kept.
+            KeyLocation::InCluster | KeyLocation::Elsewhere => {
+                self.copying.end(/* current */ None);
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Rolls back a migration into the cluster.
+//! Undoes a migration of keys from an external keystore into the cluster.
 //!
-//! The end of that migration deletes the cluster's copies of the keys. The external keystore may
-//! have lost a key since it was copied, for example in a restore. So every key of the cluster is
-//! first looked up there, and the missing ones are written back.
+//! The roll-back deletes the cluster's copies of the keys. The external keystore may have lost a
+//! key since it was copied, for example in a restore. So every key of the cluster is first looked
+//! up there, and the missing ones are written back.
 //!
 //! This can outlast the request timeout, so it runs in the background on the node that received the
 //! request. The request waits for the result as long as it can.
@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::cut_over::join_truncated;
-use super::pair::{MigrationPair, WriteBack};
+use super::pair::{MigrationPair, WriteBack, WriteBackFinding};
 use super::progress::MigrationProgress;
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
@@ -278,12 +278,12 @@ impl<'a, R: Replica> RollBack<'a, R> {
         while let Some((name, result)) = results.next().await {
             match result {
                 // The keystore has the key, or the cluster no longer has it.
-                Ok(false) => {
+                Ok(WriteBackFinding::NothingToWrite) => {
                     self.unverified.remove(&name);
                 }
                 // Only the cluster has the key. It stays unverified until it is written back.
-                Ok(true) if mode == WriteBack::DryRun => {}
-                Ok(true) => {
+                Ok(WriteBackFinding::OnlyInTarget) if mode == WriteBack::DryRun => {}
+                Ok(WriteBackFinding::OnlyInTarget) => {
                     tracing::warn!(key = %name, "wrote a key back that only the cluster had");
                     self.unverified.remove(&name);
                     self.written.insert(name);
@@ -375,15 +375,16 @@ async fn write_back<R: Replica>(
     waiter: &QuotaWaiter,
     name: &str,
     mode: WriteBack,
-) -> Result<bool, StoreError> {
+) -> Result<WriteBackFinding, StoreError> {
     let Some(name) = KeyName::parse(name) else {
-        return Ok(false);
+        // The cluster stores no key under an invalid name.
+        return Ok(WriteBackFinding::NothingToWrite);
     };
 
     // Compare without a lock first, because nearly all keys are the same.
     let attempt = || async move {
         match store.migration_pair()? {
-            Some(pair) if pair.has_same_key(name).await? => Ok(false),
+            Some(pair) if pair.has_same_key(name).await? => Ok(WriteBackFinding::NothingToWrite),
             _ => store.write_back(name, mode).await,
         }
     };

@@ -35,7 +35,7 @@ impl EnforcedRevisionTracker {
     }
 
     /// Waits until every policy change that was committed before this call is in force.
-    pub(super) async fn catch_up(&self) -> Result<(), ClusterError> {
+    pub(super) async fn until_committed(&self) -> Result<(), ClusterError> {
         self.raft.reads().read_barrier().await?;
         self.until_applied().await
     }
@@ -60,7 +60,9 @@ impl ClusterPolicySource for EnforcedRevisionTracker {
     }
 
     fn allows_without_quorum(&self, identity: &Identity, policy: &str) -> bool {
-        // This state exists only while the node has long been without a quorum, and only decrypts.
+        // A node that has long been without a quorum enters the phase `decrypt only`, in which it
+        // serves requests from its own copy of the cluster state. In any other phase, `state` is
+        // `None`.
         let Some(state) = self.raft.without_quorum().state() else {
             return false;
         };
@@ -81,7 +83,7 @@ impl ClusterPolicySource for EnforcedRevisionTracker {
         Box::pin(async {
             // Replicated policies are not enforced while a snapshot is being restored.
             let is_restoring = |state: &State| state.restore_in_progress().is_some();
-            Self::catch_up(self).await.is_ok() && !self.raft.local().with_state(is_restoring)
+            self.until_committed().await.is_ok() && !self.raft.local().with_state(is_restoring)
         })
     }
 }

@@ -579,8 +579,8 @@ mod tests {
             test_samples::root_key(1).id(),
             test_samples::root_key(2).id(),
         );
-        let seals = test_samples::seals(&[1, 2]);
-        let mut state = test_samples::bootstrapped(&test_samples::seals(&[2]));
+        let seals = test_samples::record_sealer(&[1, 2]);
+        let mut state = test_samples::bootstrapped(&test_samples::record_sealer(&[2]));
         let begin = |state: &State, key_id, is_forbidden_reuse| {
             start_rotation_op(state, &seals, key_id, is_forbidden_reuse)
         };

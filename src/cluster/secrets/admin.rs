@@ -60,11 +60,11 @@ impl<R: Replica> SecretStore<R> {
         continue_at: &str,
     ) -> Result<SecretList, SecretError> {
         let prefix = &*StoredName::Secret(prefix).encode();
-        // Current secrets are sorted by name, so their listing starts at `prefix`. Removed secrets
-        // and versions are sorted by record ID, so their listings start at the first ID with that
-        // prefix. On later pages, `continue_at` is the greater value and applies instead.
-        let first_id_of_prefix = first_secret_id(prefix);
-        let first_id = continue_at.max(&first_id_of_prefix);
+        // Each listing starts at the first record with `prefix`, or at `continue_at` on later
+        // pages. Current secrets are stored under their names, such as `/m/a`. Removed secrets and
+        // versions are stored under *record names*, which have the form `~/m/a~.SUFFIX`.
+        let record_name_prefix = first_secret_id(prefix);
+        let start = continue_at.max(&record_name_prefix);
 
         self.with_current_state(|state| {
             Ok(match kind {
@@ -80,7 +80,7 @@ impl<R: Replica> SecretStore<R> {
                     page(prefix, records)
                 }
                 ListingKind::Removed => {
-                    let records = state.removed_keys_from(first_id).map(|(name, id, record)| {
+                    let records = state.removed_keys_from(start).map(|(name, id, record)| {
                         let entry = listed_removal(state, name, record);
                         ExaminedRecord {
                             name,
@@ -91,7 +91,7 @@ impl<R: Replica> SecretStore<R> {
                     page(prefix, records)
                 }
                 ListingKind::Destroyed => {
-                    let records = state.versions_from(first_id).map(|(name, number, _)| {
+                    let records = state.versions_from(start).map(|(name, number, _)| {
                         let entry = listed_version(state, name, number);
                         // Only a destroyed version that can still be restored has a purge time.
                         let entry = entry.filter(|entry| entry.purge_in_hours.is_some());
@@ -110,10 +110,10 @@ impl<R: Replica> SecretStore<R> {
 
     /// Restores a removed secret, or turns a destroyed version into a deleted one.
     ///
-    /// Unlike other changes, a restore doesn't call `check_has_all_changes`. It therefore works
-    /// while the cluster waits for the data of a lost site (data center). During that time, clients
-    /// get a retryable error for a missing secret, so the admin can bring it back before any client
-    /// gets 404.
+    /// After the loss of a site (data center), the cluster waits for that site's data. It rejects
+    /// other changes of secrets during that time, and clients get a retryable error instead of 404.
+    /// A restore is allowed, so that the admin can bring a secret back before any client sees it as
+    /// absent.
     ///
     /// # Errors
     ///
@@ -156,8 +156,10 @@ impl<R: Replica> SecretStore<R> {
         let restorable = self.find_restorable(name, target).await?;
         self.with_state(|state| self.check_has_all_changes(state))?;
 
-        // A purge can't be undone, so any member may object. Unlike the purge of a key, this one
-        // doesn't need all members to respond, because a member that is cut off serves no secrets.
+        // A purge can't be undone. So ask the members whether the cluster's history is in doubt,
+        // for example because one of them has log entries that the leader lacks. Unlike the purge
+        // of a key, this one doesn't need all members to respond, because a member that is cut off
+        // serves no secrets.
         let objection = self.0.raft.check_objections().await;
         objection.map_err(|objection| SecretError::Conflict(objection.to_string()))?;
 

@@ -1,9 +1,10 @@
 //! The KV secrets of storage systems. Start with [`SecretStore`], then read `read.rs`.
 //!
-//! A storage system keeps its own encryption key in a secret. If the secret seems to be absent, it
-//! creates a new key, and it also writes back what it has read. An outdated response could thus
-//! destroy its key. Every call therefore waits for a read barrier, until this node has applied
-//! everything that the leader has committed. Nothing is cached.
+//! A storage system keeps its own encryption key in a secret. An outdated response could destroy
+//! that key in two ways. The storage system creates a new key if the secret seems to be absent. The
+//! storage system also writes back values that it has read. Every call therefore waits for a read
+//! barrier, until this node has applied everything that the leader has committed. Nothing is
+//! cached.
 //!
 //! A secret is stored like a key with versions, under a *stored name* that no key can have. Its
 //! path starts with a *mount*, the prefix under which the KV API serves it.
@@ -117,6 +118,8 @@ impl<R: Replica> SecretStore<R> {
         &self,
         read: impl FnOnce(&State) -> Result<T, SecretError>,
     ) -> Result<T, SecretError> {
+        // Secrets need a feature level, which a new cluster sets just after its start. Wait for
+        // that.
         self.0.raft.until_first_level().await?;
         self.0.raft.read_barrier().await?;
         self.with_state(read)

@@ -99,7 +99,7 @@ fn path(text: &str) -> SecretPath {
 
 /// Returns a sealer with the sample root key 1.
 fn seals() -> RecordSealer {
-    test_samples::seals(&[1])
+    test_samples::record_sealer(&[1])
 }
 
 impl Store {
@@ -231,48 +231,58 @@ async fn an_interrupted_merge_shows_neither_an_older_version_nor_absence() {
 }
 
 #[tokio::test]
+async fn uses_are_recorded_for_keys_but_not_for_secrets() {
+    let store = Store::new();
+    store.put("m/a", "{}").await.unwrap();
+    let state = store.state();
+    assert!(!state.needs_recording_start(NAME) && state.needs_recording_start("key-0"));
+}
+
+#[tokio::test]
 async fn the_state_machine_keeps_keys_and_secrets_apart() {
     let store = Store::new();
     store.put("m/a", "{}").await.unwrap();
     let state = store.state();
-    // The cluster records the uses of keys, but not of secrets.
-    assert!(!state.needs_recording_start(NAME) && state.needs_recording_start("key-0"));
+    assert!(state.key(NAME).unwrap().kind == KeyKind::Secret);
+    assert!(state.key("key-0").unwrap().kind != KeyKind::Secret);
+    let invalid_name = Outcome::Rejected(Rejection::InvalidName);
 
     // Try to give a key the name of a secret, and a secret the name of a key.
-    for (from, to) in [("key-0", "/m/b"), (NAME, "other")] {
-        let record = state.key(from).unwrap().clone();
-        assert_eq!(record.kind == KeyKind::Secret, from == NAME);
-        assert_eq!(store.apply(removal(from)), Outcome::Deleted);
+    for (old_name, new_name) in [("key-0", "/m/b"), (NAME, "other")] {
+        let record = state.key(old_name).unwrap().clone();
+        assert_eq!(store.apply(removal(old_name)), Outcome::Deleted);
 
-        let key = record.request_id;
+        let key_id = record.request_id;
         let sealed = record.versions.clone();
         for op in [
             Op::RestoreKeyGroupAs {
-                name: from.into(),
-                key,
-                to: to.into(),
-                sealed: vec![(key, sealed.clone())],
+                name: old_name.into(),
+                key: key_id,
+                to: new_name.into(),
+                sealed: vec![(key_id, sealed.clone())],
             },
             Op::RestoreKeyAs {
-                name: from.into(),
-                key,
-                to: to.into(),
+                name: old_name.into(),
+                key: key_id,
+                to: new_name.into(),
                 sealed,
             },
-            // Only keys can be combined, so the name of a secret is rejected whatever the IDs are.
-            Op::AddRemovedKey {
-                name: NAME.into(),
-                key,
-                to: key,
-                gives_hmac: false,
-            },
             Op::CreateKey {
-                name: to.into(),
+                name: new_name.into(),
                 record,
             },
         ] {
-            assert_eq!(store.apply(op), Outcome::Rejected(Rejection::InvalidName));
+            assert_eq!(store.apply(op), invalid_name);
         }
+
+        // Only keys can be combined, so the name of a secret is rejected whatever the IDs are.
+        let combine = Op::AddRemovedKey {
+            name: NAME.into(),
+            key: key_id,
+            to: key_id,
+            gives_hmac: false,
+        };
+        assert_eq!(store.apply(combine), invalid_name);
     }
 }
 
@@ -326,7 +336,8 @@ async fn removed_secrets_take_space_until_they_are_purged() {
     let value = "x".repeat(SECRET_VALUE_BYTES_MAX);
     store.put("m/a", &value).await.unwrap();
 
-    // Copy the record, which is faster than encrypting as much.
+    // Fill the limit of 256 MiB with secrets of just over 1 MiB, so 255 of them fit. Copy the
+    // record, which is faster than encrypting as much.
     let record = store.state().key(NAME).unwrap().clone();
     let count = CLUSTER_SECRET_BYTES_MAX / store.state().secret_usage().bytes;
     for number in 1..count {
@@ -341,7 +352,10 @@ async fn removed_secrets_take_space_until_they_are_purged() {
             .unwrap()
             .contains("255 of at most 256")
     );
-    let diagnosis = secret_limit_diagnosis(&store.state(), &["other".to_owned()]).unwrap();
+
+    // The diagnosis names the mount `m` even if it is not among the configured ones.
+    let configured_mounts = ["other".to_owned()];
+    let diagnosis = secret_limit_diagnosis(&store.state(), &configured_mounts).unwrap();
     assert!(
         diagnosis.ends_with("the largest mount, 'm', has 255 MiB"),
         "{diagnosis}"
@@ -354,8 +368,9 @@ async fn removed_secrets_take_space_until_they_are_purged() {
             Err(SecretError::Limit(_))
         ));
     }
+    let is_dry_run = false;
     let imported = store
-        .import(&path("m/a"), &[(Timestamp::ZERO, Some(&value))], false)
+        .import(&path("m/a"), &[(Timestamp::ZERO, Some(&value))], is_dry_run)
         .await;
     assert!(matches!(imported, Err(SecretError::Limit(_))));
 

@@ -2,6 +2,8 @@
 //!
 //! Secrets are stored like keys, so the operations are named after keys. Their field `key` is the
 //! ID of the secret, which is the ID of the request that created it.
+//!
+//! A *removed* secret can be restored by the admin until it is *purged*.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -58,11 +60,11 @@ impl<R: Replica> SecretStore<R> {
         }
 
         // Another write came first. Let this node's writers of the secret take turns. Only one of
-        // them can win each round, so n writers would otherwise need n² proposals. If waiting for
-        // the lock times out, the deadline has passed and the loop doesn't run. The locks are
-        // called `rotations` because key rotations use them too.
+        // them can win each round, so n writers would otherwise need n² proposals.
         let deadline = Instant::now() + CONTENTION_TIMEOUT;
-        let _guard = timeout_at(deadline, self.0.rotations.lock_text(name)).await;
+        let Ok(_guard) = timeout_at(deadline, self.0.name_locks.lock_text(name)).await else {
+            return Err(ClusterError::Overloaded.into());
+        };
         while Instant::now() < deadline {
             if let Some(version) = self.try_write(name, write).await? {
                 return Ok(version);
@@ -104,16 +106,8 @@ impl<R: Replica> SecretStore<R> {
             Err(error) => return Err(error.into()),
         }
 
-        // If the secret still exists, even as a removed one, the rejection is genuine. If it has
-        // been purged, the write may have succeeded: a proposal is sent again if its response is
-        // lost, and the state machine needs the secret to recognize the repetition. Report a
-        // timeout in that case, because another attempt could bring the secret back.
-        self.with_state(|state| match secret_id {
-            Some(secret_id) if !state.has_key(name, secret_id) => {
-                Err(ClusterError::TimedOut.into())
-            }
-            _ => Ok(None),
-        })
+        self.with_state(|state| check_rejection_is_certain(state, name, secret_id))?;
+        Ok(None)
     }
 
     /// Builds the operation for a write with the request ID `id`, and describes its version.
@@ -246,6 +240,24 @@ impl<R: Replica> SecretStore<R> {
     }
 }
 
+/// Checks that a rejected write to the secret `secret_id` has certainly had no effect.
+///
+/// A proposal is sent again if its response is lost. The state machine recognizes such a repetition
+/// only while the secret exists, at least as a removed one. After a purge, it rejects the
+/// repetition even if the first proposal has succeeded.
+fn check_rejection_is_certain(
+    state: &State,
+    name: &str,
+    secret_id: Option<RequestId>,
+) -> Result<(), SecretError> {
+    let is_purged = secret_id.is_some_and(|id| !state.has_key(name, id));
+    if is_purged {
+        // Report an unknown outcome, because another attempt could bring the secret back.
+        return Err(ClusterError::TimedOut.into());
+    }
+    Ok(())
+}
+
 /// Returns the ID of the secret `name`, and those of `numbers` whose versions `change` affects.
 /// Returns `None` if it affects none.
 fn affected_versions(
@@ -262,8 +274,9 @@ fn affected_versions(
     let mut affected = Vec::new();
     for &number in numbers.range(FIRST_VERSION..=highest) {
         let stage = stage_of(state, name, number)?;
-        let changes_stage = change.stage_of_secret(state, stage).is_some();
-        if changes_stage {
+        // This is `None` if the change leaves the version as it is.
+        let new_stage = change.stage_of_secret(state, stage);
+        if new_stage.is_some() {
             affected.push(number);
         }
     }

@@ -174,9 +174,12 @@ pub(crate) fn read_selection(
     selection: Selection,
     seals: &RecordSealer,
 ) -> Result<State, OpenSnapshotError> {
+    // `seals` has all of this node's root keys. The header names the one that decrypts the file.
     let header = SnapshotHeader::read(&mut input)?;
     let sealer = sealer_of(&header, seals)?;
     let mut image = sealer.open_snapshot(&header, input)?;
+    // Reduce `similar` to what a snapshot file holds, so that its records can equal those of the
+    // file.
     let state =
         image::read_sharing(&mut image, &similar.for_snapshot(), selection).map_err(image_error)?;
 
@@ -189,6 +192,8 @@ pub(crate) fn read_selection(
     if !is_consistent {
         return Err(OpenSnapshotError::Contradiction);
     }
+
+    // Check that this node also has the root keys that encrypt the records inside the file.
     seals.check(&state)?;
 
     dry_run_restore(&state).map_err(OpenSnapshotError::Rejected)?;
@@ -272,15 +277,15 @@ fn last_operations(snapshot: &State, restore_id: RestoreId, digest: Digest32) ->
 fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
     let NamedKeys { current, removed } = keys;
     let mut ops = Vec::new();
-    let restore_attributes = |key, attributes| Op::LoadAttributes {
+    let restore_attributes = |key_id, attributes| Op::LoadAttributes {
         restore_id,
         name: name.to_owned(),
-        key,
+        key: key_id,
         attributes,
     };
 
     if let Some(key) = current {
-        let id = key.id();
+        let key_id = key.id();
         // Snapshot files don't record when a key was last used.
         let WholeKey {
             record,
@@ -312,11 +317,12 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
                 settings,
             });
         }
-        ops.extend(attributes.map(|attributes| restore_attributes(id, attributes)));
+        ops.extend(attributes.map(|attributes| restore_attributes(key_id, attributes)));
     }
 
     for (deleted, versions, attributes) in removed.into_iter().map(RemovedKey::into_records) {
-        let key = deleted.key.request_id;
+        // The ID of a key is the ID of the request that created it.
+        let key_id = deleted.key.request_id;
         ops.push(Op::LoadRemovedKey {
             restore_id,
             name: name.to_owned(),
@@ -327,12 +333,12 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
             ops.push(Op::LoadRemovedVersion {
                 restore_id,
                 name: name.to_owned(),
-                key,
+                key: key_id,
                 number,
                 record,
             });
         }
-        ops.extend(attributes.map(|attributes| restore_attributes(key, attributes)));
+        ops.extend(attributes.map(|attributes| restore_attributes(key_id, attributes)));
     }
 
     ops

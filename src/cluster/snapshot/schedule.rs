@@ -37,6 +37,7 @@ use keswick_crypto::at_rest::{ClusterId, RootKeyId};
 use keswick_keystore::bucket::Bucket;
 use keswick_raft::{RaftHandle, SnapshotStatus};
 use keswick_state_machine::State;
+use keswick_storage::NodeId;
 use keswick_wire::diagnosis::{BucketEncryption, ScheduledSnapshots, SnapshotFile};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -52,7 +53,7 @@ pub use self::pause::override_early_pause_for_tests;
 use self::predecessor::PredecessorSearch;
 pub use self::retention::scheduled_snapshot_time;
 use self::retention::{CleanupFailure, ClusterSnapshots, FileKind, SnapshotFileError};
-use self::shortage::NO_NEW_FILE;
+use self::shortage::SpaceFor;
 use self::storage::SnapshotStorage;
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::coverage::BackupCoverage;
@@ -92,6 +93,14 @@ struct WrittenFile {
     as_of: Duration,
 }
 
+/// A file that this node has decided to write.
+struct PlannedFile {
+    kind: FileKind,
+    state: State,
+    /// Time on the [`BootClock`] up to which `state` has all acknowledged changes.
+    as_of: Duration,
+}
+
 /// What the scheduler has learned by reading its newest file.
 #[derive(Default)]
 struct CoveredFile {
@@ -106,6 +115,13 @@ struct CoveredFile {
     /// Set if the object store may encrypt the file with a key of this very cluster. The file would
     /// then be unreadable once the cluster is lost.
     bucket_encryption: Option<BucketEncryption>,
+}
+
+impl CoveredFile {
+    /// Returns whether the file can be restored with the cluster's current root key.
+    fn is_restorable(&self) -> bool {
+        !self.is_outdated && !self.is_unusable
+    }
 }
 
 /// The files in the directory or bucket, newest first.
@@ -124,6 +140,7 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     /// Facts for metrics and `kes diagnose`. `None` without a schedule.
     overview: Published<Option<ScheduledSnapshots>>,
     coverage: BackupCoverage,
+    /// The files that backup jobs can copy from this node.
     offered: OfferedSnapshots,
     last_written: Option<WrittenFile>,
     covered_file: CoveredFile,
@@ -131,17 +148,19 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     listing: Option<Listing>,
     /// What this node announces to the other members.
     status: SnapshotStatus,
-    /// Whether the node could not get the latest state at its last attempt.
-    is_cut_off: bool,
+    /// Whether the node's last attempt to get the latest state from a quorum has failed.
+    has_lost_quorum: bool,
     /// Whether the cluster had never stored anything when a file was last due.
-    is_unused: bool,
-    /// The last failure, if the directory has no newer file.
+    is_cluster_unused: bool,
+    /// The last failure to list or write files. It is cleared when a listing shows that it is over.
     failure: Option<Failure>,
     /// Whether the last attempt to list the directory failed.
-    is_unreadable: bool,
-    /// Name of the new file that the listing lacks, if that is the cause of `failure`.
+    has_listing_failed: bool,
+    /// Name of a file that this node has written, but that the listing then lacked. It is cleared
+    /// together with `failure`.
     unlisted_file: Option<String>,
-    /// Failure of the last cleanup, while its file still exists.
+    /// An older file that the last cleanup failed to check or remove. It is cleared when that file
+    /// is gone.
     cleanup_failure: Option<CleanupFailure>,
     /// Seconds to add to this node's clock to get the time of most members. Files are named and
     /// listed with that time, because in a shared directory one wrong clock would otherwise make
@@ -153,6 +172,7 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     predecessor: Option<PredecessorSearch>,
     /// When the removal of older files has last failed to free enough space.
     shortage_seen_at: Option<Instant>,
+    /// Runs the blocking file operations on their own threads.
     operations: FileOperations,
 }
 
@@ -177,10 +197,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             covered_file: CoveredFile::default(),
             listing: None,
             status: SnapshotStatus::default(),
-            is_cut_off: false,
-            is_unused: false,
+            has_lost_quorum: false,
+            is_cluster_unused: false,
             failure: None,
-            is_unreadable: false,
+            has_listing_failed: false,
             unlisted_file: None,
             cleanup_failure: None,
             clock_correction: 0,
@@ -209,9 +229,14 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
             let has_schedule = current.is_some();
             let (Some(current), Some(cluster)) = (&*current, self.node.cluster_id()) else {
+                // The node has no schedule, or no cluster yet. Report no files until that changes.
                 self.node.announce(None);
                 self.overview.publish(None);
-                self.offered.withdraw(has_schedule);
+                if has_schedule {
+                    self.offered.report_not_listed_yet();
+                } else {
+                    self.offered.report_no_schedule();
+                }
                 self.update_coverage(None).await;
                 sleep(Duration::from_secs(1)).await;
                 continue;
@@ -243,14 +268,17 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.predecessor = None;
     }
 
-    /// Looks for a snapshot of an earlier cluster that has keys which this cluster lacks. Does
-    /// nothing if the last search has found no such file.
+    /// Looks for a snapshot of an earlier cluster that has keys which this cluster lacks.
+    ///
+    /// If the search finds nothing, it is not repeated, because an earlier cluster writes no more
+    /// files. If it finds a file, it is repeated, so that the warning ends when the keys are back
+    /// or the file is gone.
     async fn search_predecessor(&mut self, schedule: &SnapshotSchedule) {
         let last_search = self.predecessor.clone();
-        let is_settled = last_search
+        let has_no_predecessor = last_search
             .as_ref()
             .is_some_and(|search| search.found.is_none());
-        if self.is_unreadable || is_settled {
+        if self.has_listing_failed || has_no_predecessor {
             return;
         }
         let Some(state) = self.node.confirmed_state().await else {
@@ -259,17 +287,18 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         let storage = self.storage(&schedule.destination);
         let seals = Arc::clone(&self.seals);
-        let search = move || {
+        let run_search = move || {
             // `repeat` searches again only if something has changed since `previous`.
             let previous = last_search.unwrap_or_default();
-            Ok(previous.repeat(&*storage, &state, &seals))
+            // Hide an error from `run_file_operation`. The files of another cluster may be
+            // unreadable, which must not count as a failure of this cluster's snapshots.
+            Ok(previous.repeat(&*storage, &state, &seals).ok())
         };
-        // After an error, keep the last result. The files of another cluster may be unreadable,
-        // which must not count as a failure of this cluster's snapshots.
-        let Some(Ok(search)) = self
-            .run_file_operation(FILE_OPERATION_TIMEOUT, search)
-            .await
-        else {
+        let result = self
+            .run_file_operation(FILE_OPERATION_TIMEOUT, run_search)
+            .await;
+        // After a timeout or an error, keep the last result.
+        let Some(search) = result.flatten() else {
             return;
         };
 
@@ -288,14 +317,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let snapshots = ClusterSnapshots {
             storage: self.storage(&schedule.destination),
             cluster,
-            keep: schedule.keep,
+            retain_count: schedule.keep,
         };
         self.operations
             .set_destination(snapshots.storage.to_string());
 
         self.free_space(&snapshots).await;
-        // List the files, announce this node's status, and get the status of the other members.
-        let others = self.refresh(schedule, &snapshots).await;
+        let others = self.refresh_and_exchange_status(schedule, &snapshots).await;
         // The ages of the files were computed with the former clock correction. If it changes,
         // leave the decision to the next check.
         let has_correction_changed = self.update_clock_correction(&others);
@@ -303,53 +331,76 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             return;
         }
 
-        let is_due = self.is_due(&others);
-        let may_write_early = !is_due && self.may_write_early(&others);
-        // A node that was cut off continues in any case, to find out whether it has a quorum again.
-        if !is_due && !may_write_early && !self.is_cut_off {
-            return;
+        if let Some(file) = self.choose_file(&others, cluster).await {
+            self.write_if_still_needed(file, schedule, &snapshots).await;
+        }
+    }
+
+    /// Decides whether this node writes a regular file or an early one. Returns `None` if no file
+    /// is needed, or if it is another member's turn.
+    async fn choose_file(
+        &mut self,
+        others: &[(NodeId, SnapshotStatus)],
+        cluster: ClusterId,
+    ) -> Option<PlannedFile> {
+        let is_due = self.is_due(others);
+        let may_write_early = !is_due && self.may_write_early(others);
+        // A node that has lost its quorum requests the state in any case, to find out whether the
+        // quorum is back.
+        let needs_state = is_due || may_write_early || self.has_lost_quorum;
+        if !needs_state {
+            return None;
         }
 
         // Read the clock first, so that the state has every change that was acknowledged before
         // `as_of`.
         let as_of = BootClock.elapsed();
-        let Some(state) = self.state_to_save(cluster).await else {
-            return;
-        };
+        let state = self.fetch_state_and_announce(cluster).await?;
 
-        let kind = if is_due && self.is_first(&others) {
+        let kind = if is_due && self.is_own_turn(others) {
             FileKind::Regular
         } else if may_write_early && self.needs_early_file(&state).await {
             FileKind::Early
         } else {
-            return;
+            return None;
         };
+        Some(PlannedFile { kind, state, as_of })
+    }
+
+    /// Writes `file`, unless it is a regular one and another member has begun one in the meantime.
+    async fn write_if_still_needed(
+        &mut self,
+        file: PlannedFile,
+        schedule: &SnapshotSchedule,
+        snapshots: &ClusterSnapshots,
+    ) {
+        let PlannedFile { kind, state, as_of } = file;
 
         // Announce first and query afterwards, so that of two members that begin a regular file
         // together at least one sees the other.
         self.announce_writing();
         let is_still_needed = kind == FileKind::Early || self.is_due(&self.node.others().await);
         if is_still_needed {
-            self.write(kind, &snapshots, state, as_of).await;
+            self.write(kind, snapshots, state, as_of).await;
         }
 
         // List the files again, and announce that this node has finished writing.
         self.listing = None;
-        self.refresh(schedule, &snapshots).await;
+        self.refresh_and_exchange_status(schedule, snapshots).await;
     }
 
-    /// Returns the latest state of `cluster`, or `None` if no file may be written now. Also updates
-    /// `is_cut_off` and `is_unused`.
-    async fn state_to_save(&mut self, cluster: ClusterId) -> Option<State> {
+    /// Returns the latest state of `cluster`, or `None` if no file may be written now. Also tells
+    /// the other members whether this node could get that state, and so is able to write.
+    async fn fetch_state_and_announce(&mut self, cluster: ClusterId) -> Option<State> {
         let state = self.node.confirmed_state().await;
-        self.is_cut_off = state.is_none();
-        let is_candidate = !self.is_cut_off;
-        self.announce_idle(is_candidate);
+        self.has_lost_quorum = state.is_none();
+        let is_candidate = !self.has_lost_quorum;
+        self.announce_not_writing(is_candidate);
 
         // Write no file for a cluster that has never stored anything. It may be waiting for a
         // restore, and its empty file would look like the latest snapshot of the old cluster.
-        self.is_unused = state.as_ref().is_some_and(State::is_unused);
-        if self.is_unused {
+        self.is_cluster_unused = state.as_ref().is_some_and(State::is_unused);
+        if self.is_cluster_unused {
             return None;
         }
 
@@ -367,7 +418,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let is_backing_off = self
             .shortage_seen_at
             .is_some_and(|at| at.elapsed() < RETRY_PAUSE_MAX);
-        if is_backing_off || self.is_unreadable {
+        if is_backing_off || self.has_listing_failed {
             return;
         }
 
@@ -378,7 +429,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let has_space = self
             .run_file_operation(FILE_OPERATION_TIMEOUT, move || {
                 let mut files = snapshots.list()?;
-                Ok(snapshots.make_space(NO_NEW_FILE, &mut files, &state, &seals, now))
+                Ok(snapshots.make_space(SpaceFor::Database, &mut files, &state, &seals, now))
             })
             .await;
         self.shortage_seen_at = (has_space != Some(true)).then(Instant::now);
@@ -428,7 +479,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
     /// Tells the other members that this node is not writing, and whether it expects that it can
     /// write the next file.
-    fn announce_idle(&mut self, is_candidate: bool) {
+    fn announce_not_writing(&mut self, is_candidate: bool) {
         self.status.is_candidate = is_candidate;
         self.status.is_writing = false;
         self.node.announce(Some(self.status));

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{CLAIM_WAIT_MAX, CoordinatedKeyStore, with_deadline};
 use crate::error::{KeyLocationMismatch, cluster_unavailable};
 use crate::external::claims::HeldClaim;
-use crate::migration::pair::{MigrationPair, WriteBack};
+use crate::migration::pair::{MigrationPair, WriteBack, WriteBackFinding};
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
@@ -43,7 +43,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         &self,
         name: KeyName<'_>,
         mode: WriteBack,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<WriteBackFinding, StoreError> {
         let claim = self.wait_for_claim(name, PendingKeyChange::Copy).await?;
 
         let pair = self.pair_for_holder(&claim)?;
@@ -61,10 +61,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         loop {
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
-            let claim = with_deadline(deadline, self.claim(name, change.clone())).await?;
-            if let Some(claim) = self
-                .extend_claim_to_all_spellings(name, claim, deadline)
-                .await?
+            let claim_if_free = with_deadline(deadline, self.claim(name, change.clone())).await?;
+            if let Some(claim) = claim_if_free
+                && let Some(claim) = self.resolve_spelling_race(name, claim, deadline).await?
             {
                 return Ok(claim);
             }
@@ -87,8 +86,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         claim: &HeldClaim,
         result: Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let is_unknown = |error: &StoreError| !is_refusal(error) && Conflict::of(error).is_none();
-        if !result.as_ref().is_err_and(is_unknown) {
+        let is_settled = match &result {
+            Ok(_) => true,
+            // After a refusal or a conflict between the two keystores, no change is in flight.
+            Err(error) => is_refusal(error) || Conflict::of(error).is_some(),
+        };
+        if is_settled {
             self.release_best_effort(claim).await;
         }
         result

@@ -72,10 +72,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             // locks. So check for locks on other spellings before and after locking this one.
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
-            let claim = with_deadline(deadline, self.claim_creation(name, &value)).await?;
-            if let Some(claim) = self
-                .extend_claim_to_all_spellings(name, claim, deadline)
-                .await?
+            let claim_if_free = with_deadline(deadline, self.claim_creation(name, &value)).await?;
+            if let Some(claim) = claim_if_free
+                && let Some(claim) = self.resolve_spelling_race(name, claim, deadline).await?
             {
                 return self.create_as_holder(&claim, name, &value).await;
             }
@@ -110,8 +109,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
         self.release_best_effort(claim).await;
         match outcome {
-            KeyCreationOutcome::Value => Ok(()),
-            KeyCreationOutcome::Other => Err(StoreError::Exists),
+            KeyCreationOutcome::Stored => Ok(()),
+            KeyCreationOutcome::NameTaken => Err(StoreError::Exists),
         }
     }
 

@@ -29,14 +29,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             // locks. So check for locks on other spellings before and after locking this one.
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
-            // A failed request reports whether it may have changed something. Taking the lock
-            // doesn't count as such a change, hence `untracked`: if this node stops here, another
-            // node only releases the lock, and doesn't delete the key.
-            let claim = untracked(self.claim(name, PendingKeyChange::Delete));
-            let claim = with_deadline(deadline, claim).await?;
-            if let Some(claim) = self
-                .extend_claim_to_all_spellings(name, claim, deadline)
-                .await?
+            // `untracked` keeps the write of the lock from marking the request as possibly applied.
+            // A lock alone never deletes a key.
+            let try_claim = untracked(self.claim(name, PendingKeyChange::Delete));
+            let claim_if_free = with_deadline(deadline, try_claim).await?;
+            if let Some(claim) = claim_if_free
+                && let Some(claim) = self.resolve_spelling_race(name, claim, deadline).await?
             {
                 let result = self.delete_as_holder(&claim, name, deadline).await;
                 if result.is_ok() {
@@ -78,6 +76,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                     self.wait_until_unclaimed(name, deadline).await?;
                 }
             }
+            // The keystore has certainly not deleted the key.
             Err(ref error) if is_refusal(error) => self.release_best_effort(claim).await,
             // Keep the lock, because the keystore may still carry out the deletion.
             Err(_) => {}
@@ -86,11 +85,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         result
     }
 
-    /// Checks that the keystore responds, before a deletion of `name` begins or an abandoned one is
-    /// given up.
+    /// Checks that the keystore responds. Call this before deleting `name`, and before releasing
+    /// the lock of a deletion that another node has left unfinished.
     ///
-    /// Both end with the release of a lock, upon which all nodes drop the key from their caches.
-    /// That must not happen during an outage, when the caches have the only usable copies.
+    /// When the lock of a deletion is released, all nodes drop the key from their caches. That must
+    /// not happen during an outage, when the caches have the only usable copies.
     pub(super) async fn check_reachable(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         // Read the source of a migration directly, because other reads fall back to the target.
         let pair = self.migration_pair()?;

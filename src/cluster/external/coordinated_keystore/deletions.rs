@@ -160,7 +160,7 @@ mod tests {
 
     #[tokio::test]
     async fn observed_deletions_are_tracked_by_key_name() {
-        let bootstrap_op = test_samples::seals(&[1])
+        let bootstrap_op = test_samples::record_sealer(&[1])
             .bootstrap_op(true)
             .expect("a proposal");
         let mut log = Log {

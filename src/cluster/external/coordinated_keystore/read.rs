@@ -1,5 +1,9 @@
 //! Reads a key from the external keystore, taking into account that another node may be creating
 //! the key or may just have deleted it.
+//!
+//! A *claim* is a cluster-wide lock on a key name, which a node holds while it creates, deletes or
+//! copies the key. A *migration* copies all keys from a source keystore to a target, and then
+//! switches to the target.
 
 use keswick_base::limits::LIVE_COPY_TIMEOUT;
 use keswick_base::name::KeyName;
@@ -38,8 +42,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             self.copy_unlisted(name).await;
         }
 
-        // Check again: the keys may have moved during the read, and the result stays cached for a
-        // long time.
+        // Check again: a migration may have switched to another keystore during the read. The
+        // result from the former keystore would then stay cached for a long time.
         self.check_key_location()?;
         result
     }
@@ -79,7 +83,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Returns whether `name` is locked for a creation. Only such a lock holds an encrypted value.
+    /// Returns whether `name` is claimed for a creation. Only such a claim stores an encrypted
+    /// (sealed) key.
     fn is_being_created(&self, name: KeyName<'_>) -> bool {
         self.claims
             .find(name.as_str())
@@ -89,7 +94,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// During a migration, copies a key that was just read to the target. The background copy finds
     /// only the keys that the source lists, and some sources omit a key for hours.
     ///
-    /// If the copy fails, the next read tries again. Other nodes release any leftover lock.
+    /// If the copy fails, the next read tries again. If it leaves its claim behind, another node
+    /// releases that.
     async fn copy_unlisted(&self, name: KeyName<'_>) {
         let Ok(Some(pair)) = self.migration_pair() else {
             return;

@@ -33,26 +33,23 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         Ok(())
     }
 
-    /// Waits until no other capitalization of `name` is locked, then hands the caller's lock back.
+    /// Waits until no other capitalization of `name` is locked, and then returns `claim`, which is
+    /// still held.
     ///
-    /// If nodes lock different capitalizations concurrently, the first in byte order wins. Returns
-    /// `None` if the caller must acquire the lock again: because it has lost that race, or because
-    /// `claim` is `None`, which means that it didn't get the lock in the first place.
-    pub(super) async fn extend_claim_to_all_spellings(
+    /// If nodes lock different capitalizations concurrently, the first in byte order wins. If the
+    /// caller loses, this releases `claim` and returns `None`, and the caller must lock the name
+    /// again.
+    pub(super) async fn resolve_spelling_race(
         &self,
         name: KeyName<'_>,
-        claim: Option<HeldClaim>,
+        claim: HeldClaim,
         deadline: Instant,
     ) -> Result<Option<HeldClaim>, StoreError> {
-        let Some(claim) = claim else {
-            return Ok(None);
-        };
-
         let Some(other) = self.other_claimed_spelling(name) else {
             return Ok(Some(claim));
         };
-        // The other spelling comes first, so this request gives way. Otherwise it keeps its lock
-        // and waits. If both waited, they would block each other.
+        // If the other spelling sorts first, give way to it. One of the two requests must give way,
+        // or each would wait for the other's lock.
         if other.as_str() < name.as_str() {
             self.release_best_effort(&claim).await;
             return Ok(None);

@@ -1,12 +1,15 @@
-//! Finishes the changes of keys that another node has begun and abandoned.
+//! Cleans up after a node that has begun to change a key, and has abandoned the change.
 //!
-//! A node holds a claim (lock) on a key name while it changes the key. If the claim stays for too
-//! long, another node takes it over and settles the change. There are three kinds of change:
+//! A node holds a *claim* (lock) on a key name while it changes the key. If the claim stays for too
+//! long, another node takes it over, cleans up, and releases it. The cleanup depends on the change:
 //!
 //! * A *creation* is finished: the node writes the key, which is stored in the claim.
-//! * A *deletion* is not carried out. During a migration, the node only brings the target keystore
-//!   in line with the source.
-//! * A *copy* of a key, from one keystore of a migration to the other, is settled in the same way.
+//! * A *deletion* is not carried out. During a migration, the node only makes the target match the
+//!   source.
+//! * A *copy* is repeated, unless the target already has the key.
+//!
+//! A *migration* copies all keys from a source keystore to a target. One of the two is the external
+//! keystore, and the other is the cluster's own.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -23,16 +26,25 @@ use crate::external::claims::{HeldClaim, timeout_error};
 use crate::migration::pair::MigrationSide;
 use crate::replica::Replica;
 
+/// The keystores in which an abandoned change is cleaned up.
+enum UsableKeyStores<'a, R: Replica> {
+    /// The external keystore and, during a migration, the cluster's own.
+    All,
+    /// Only the cluster's own keystore, because the external one is down while a migration into the
+    /// cluster is ending.
+    ClusterOnly(MigrationSide<'a, R>),
+}
+
 impl<R: Replica> CoordinatedKeyStore<R> {
-    /// Waits until a key name is unlocked. If the lock holder takes too long, takes over the lock
-    /// and finishes the pending change.
+    /// Waits until a key name is no longer claimed. If the claim holder takes too long, takes over
+    /// the claim and finishes the pending change.
     pub(super) async fn wait_until_unclaimed(
         &self,
         name: KeyName<'_>,
         deadline: Instant,
     ) -> Result<(), StoreError> {
         loop {
-            // Read the applied index before checking the lock, so that no wakeup is missed.
+            // Read the applied index before checking the claim, so that no wakeup is missed.
             let index = self.claims.replica().applied_index();
             let Some(record) = self.claims.find(name.as_str()) else {
                 return Ok(());
@@ -51,8 +63,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Takes over an abandoned key name lock, finishes any pending key creation, and releases the
-    /// lock. Does nothing if `holder` no longer holds the lock.
+    /// Takes over an abandoned claim, finishes any pending key creation, and releases the claim.
+    /// Does nothing if `holder` no longer holds the claim.
     pub(crate) async fn take_over_and_finish(
         &self,
         name: KeyName<'_>,
@@ -61,15 +73,15 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         // A node that can't take part in a migration would write to only one of the two keystores.
         self.check_key_location()?;
 
-        // The external keystore may be lost while a migration into the cluster is ending. Only the
-        // cluster's own keystore is used in that case.
-        let only_keystore = self.cluster_if_cutting_over_alone().await;
-        let uses_external_keystore = only_keystore.is_none();
+        let keystores = self.usable_keystores().await;
+        let uses_external_keystore = matches!(keystores, UsableKeyStores::All);
 
-        // Releasing the lock of a deletion drops the key from all caches. So keep the lock during
+        // Releasing the claim of a deletion drops the key from all caches. So keep the claim during
         // an outage of the keystore, when the caches have the only usable copies.
-        let abandoned = self.claims.find(name.as_str());
-        let is_deletion = abandoned.is_some_and(|claim| claim.change == PendingKeyChange::Delete);
+        let is_deletion = self
+            .claims
+            .find(name.as_str())
+            .is_some_and(|record| record.change == PendingKeyChange::Delete);
         if is_deletion && uses_external_keystore {
             self.check_reachable(name).await?;
         }
@@ -78,18 +90,20 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(());
         };
 
-        // Re-read the lock, because a rotation of the root key may have re-encrypted the key value
-        // in it. If the lock is gone, yet another node has taken it over, and finishes the change.
+        // Re-read the claim, because a rotation of the root key may have re-encrypted the key value
+        // in it. If the claim is gone, yet another node has taken it over, and finishes the change.
         let Some(record) = self.claims.held_record(&claim) else {
             return Ok(());
         };
 
-        // Only the lock of a creation holds an encrypted key.
+        // Only the claim of a creation holds an encrypted key.
         if let Some(sealed) = record.sealed() {
             let value = self.decrypt_claimed_key(name, sealed)?;
-            match only_keystore {
-                Some(cluster) => cluster.write(&claim, name, &value).await.map(drop)?,
-                None => self.write_or_abandon(&claim, name, &value).await?,
+            match keystores {
+                UsableKeyStores::ClusterOnly(cluster) => {
+                    cluster.write(&claim, name, &value).await?;
+                }
+                UsableKeyStores::All => self.write_or_abandon(&claim, name, &value).await?,
             }
         } else if uses_external_keystore {
             let may_remove = record.change == PendingKeyChange::Delete;
@@ -100,7 +114,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.claims.release(&claim).await.map(drop)
     }
 
-    /// Decrypts the key that is stored in the lock of a creation.
+    /// Decrypts the key that is stored in the claim of a creation.
     fn decrypt_claimed_key(
         &self,
         name: KeyName<'_>,
@@ -132,29 +146,33 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             .or_else(ignore_conflict)
     }
 
-    /// Returns the cluster's own keystore if a migration into the cluster is in its last step, the
-    /// cut-over, and the external keystore doesn't respond. Returns `None` otherwise.
+    /// Returns `ClusterOnly` if a migration into the cluster is in its last step, the cut-over, and
+    /// the external keystore doesn't respond.
     ///
     /// The cut-over waits for all pending changes, so a lost keystore would block it forever. The
     /// changes are therefore settled in the cluster alone. No client has learned their outcome, so
     /// a deletion may or may not take effect.
-    async fn cluster_if_cutting_over_alone(&self) -> Option<MigrationSide<'_, R>> {
+    async fn usable_keystores(&self) -> UsableKeyStores<'_, R> {
         let location = self.claims.replica().with_state(State::key_location);
         let KeyLocation::Migrating(migration) = location else {
-            return None;
+            return UsableKeyStores::All;
         };
         if !migration.into_cluster || migration.step != MigrationStep::CuttingOver {
-            return None;
+            return UsableKeyStores::All;
         }
 
         let Ok(Some(pair)) = self.migration_pair() else {
-            return None;
+            return UsableKeyStores::All;
         };
         let is_source_down = pair.from.store().status().await.is_err();
-        is_source_down.then_some(pair.to)
+        if is_source_down {
+            UsableKeyStores::ClusterOnly(pair.to)
+        } else {
+            UsableKeyStores::All
+        }
     }
 
-    /// Finishes an abandoned key creation by writing the value stored with its lock.
+    /// Finishes an abandoned key creation by writing the value stored with its claim.
     ///
     /// Gives up if the keystore rejects the value and doesn't have the key. This is safe because no
     /// client has learned that the key exists.
@@ -168,7 +186,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(());
         };
 
-        // After a timeout or an outage, the write may still take effect, so the lock must stay.
+        // After a timeout or an outage, the write may still take effect, so the claim must stay.
         let has_responded = is_refusal(&error) || matches!(error, StoreError::Failed { .. });
         if has_responded && self.try_abandon_creation(claim, name, value).await? {
             tracing::warn!(key = %name, %error, "key creation abandoned: rejected by the keystore");

@@ -5,6 +5,10 @@
 //! crashed is *abandoned*, and another node finishes it: that node completes a creation, but only
 //! releases the claim of a deletion. The *delete epoch* counts the released claims of deletions,
 //! and tells the nodes to drop keys from their caches.
+//!
+//! The holder of a claim may call the keystore only during its *lease*, `CLAIM_LEASE`. Another node
+//! may take the claim over after the longer `CLAIM_TAKEOVER_AFTER`. The modelled keystore records a
+//! *violation* if a key is overwritten, or if a deleted key comes back.
 
 mod migration;
 mod model;
@@ -51,7 +55,7 @@ struct TwoNodeCluster {
 impl TwoNodeCluster {
     fn new(behavior: StoreBehavior) -> Self {
         let random = Random::new(1);
-        let seals = Arc::new(test_samples::seals(&[1]));
+        let seals = Arc::new(test_samples::record_sealer(&[1]));
         let bootstrap_op = seals
             .bootstrap_op(/* keys_elsewhere */ true)
             .expect("a proposal");
@@ -139,6 +143,7 @@ async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
         };
         let make = async || {
             let fixture = TwoNodeCluster::new(behavior);
+            // The contract includes key names with dots, which need a higher feature level.
             test_samples::raise_level(&fixture.nodes[0]).await;
             Arc::clone(&fixture.coordinated[1])
         };
@@ -233,7 +238,10 @@ async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
     let began = Instant::now();
     let created = follower.create(k, value(b"second")).await;
     assert!(matches!(created, Err(StoreError::Exists)));
-    assert!(began.elapsed() >= CLAIM_TAKEOVER_AFTER - Duration::from_secs(2));
+    // The request has waited for the takeover. Allow some slack, because the node's timer starts
+    // when it first sees the claim, which may be before `began`.
+    let slack = Duration::from_secs(2);
+    assert!(began.elapsed() >= CLAIM_TAKEOVER_AFTER - slack);
     for store in [leader, follower] {
         assert_eq!(store.get(k).await.expect("a key").expose(), b"first");
     }
@@ -394,7 +402,7 @@ async fn no_keystore_call_is_made_after_the_lease_has_expired() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_stores_its_own_keys_rejects_an_external_keystore() {
-    let seals = Arc::new(test_samples::seals(&[1]));
+    let seals = Arc::new(test_samples::record_sealer(&[1]));
     let bootstrap_op = seals
         .bootstrap_op(/* keys_elsewhere */ false)
         .expect("a proposal");
@@ -466,7 +474,7 @@ async fn a_claim_survives_a_rotation_of_the_root_key() {
 
     // Begin a rotation from root key 1 to root key 2.
     let node = &fixture.nodes[0];
-    let next_seals = test_samples::seals(&[2, 1]);
+    let next_seals = test_samples::record_sealer(&[2, 1]);
     let new_root_id = test_samples::root_key(2).id();
     let begin_rotation = node.with_state(|state| next_seals.next_root_key_op(state, new_root_id));
     let end_rotation = Op::EndRootRotation { epoch: 2 };
@@ -564,6 +572,13 @@ struct Scenario {
 
 const NAMES: [&str; 2] = ["a", "b"];
 
+/// Number of client calls and crashes in [`Scenario::run`].
+const EVENT_COUNT: u64 = 24;
+
+/// Longest pause between two events of a scenario. It exceeds `CLAIM_LEASE`, so that a lease can
+/// expire in between.
+const EVENT_PAUSE_MAX: Duration = Duration::from_secs(6);
+
 impl Scenario {
     fn new(seed: u64, is_atomic: bool) -> Self {
         Self::with_key_location(seed, is_atomic, /* keys_elsewhere */ true)
@@ -571,7 +586,7 @@ impl Scenario {
 
     fn with_key_location(seed: u64, is_atomic: bool, keys_elsewhere: bool) -> Self {
         let random = Random::new(seed);
-        let seals = Arc::new(test_samples::seals(&[1]));
+        let seals = Arc::new(test_samples::record_sealer(&[1]));
         let bootstrap_op = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
         let behavior = StoreBehavior {
             is_atomic,
@@ -580,6 +595,8 @@ impl Scenario {
             delay: CLAIM_TAKEOVER_AFTER - CLAIM_LEASE - Duration::from_millis(100),
             fails_one_in: 10,
         };
+        // Some messages take longer than `CLAIM_TAKEOVER_AFTER`, so a node can lose its claim while
+        // it waits for a response.
         let message_delay_max = Duration::from_secs(12);
         Self {
             cluster: Cluster::new(bootstrap_op, random.clone(), message_delay_max),
@@ -598,11 +615,11 @@ impl Scenario {
             |node: &Node| -> Arc<dyn KeyStore> { open(node.clone(), &self.seals, &self.store) };
         let mut coordinated = nodes.each_ref().map(open);
         let mut clients: Vec<Vec<JoinHandle<()>>> = vec![Vec::new(), Vec::new(), Vec::new()];
-        for number in 0..24 {
-            self.random.pause(Duration::from_secs(6)).await;
+        for number in 0..EVENT_COUNT {
+            self.random.pause(EVENT_PAUSE_MAX).await;
             let index = usize::try_from(self.random.below(3)).expect("small");
             match self.random.below(8) {
-                // Crash and restart the node.
+                // One event in eight crashes and restarts the node.
                 0 => {
                     clients[index].drain(..).for_each(|client| client.abort());
                     coordinated[index] = open(&nodes[index]);

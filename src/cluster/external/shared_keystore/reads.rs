@@ -1,13 +1,20 @@
-//! Decides whether a node may serve what it has read from a keystore that the other nodes have not
-//! confirmed yet.
+//! Decides whether a node may serve what it has read from its external keystore.
 //!
-//! Such a keystore may be a copy that still has keys which the cluster has deleted. The node
-//! therefore serves a key only if a majority has it too. Without a quorum the node can't find that
-//! out, and serves the key, because the use of keys must survive the failure of the other nodes.
+//! That depends on whether the other nodes see the same keystore, which the node asks them with a
+//! *probe*. The result is the keystore's status:
 //!
-//! The keystore is *verified* (`Proven`) once a majority has confirmed that it sees the same one.
-//! `Apart` means that other nodes see a different one. A *probe* is the request that asks them.
-//! `ensure_shared` fails unless the keystore is verified, and sends a probe if necessary.
+//! | status | meaning | key found | key missing |
+//! |---|---|---|---|
+//! | `Proven` | a majority sees the same keystore | served | reported as missing |
+//! | `Unproven` | too few nodes have responded | served, with the exception below | error |
+//! | `Apart` | other nodes see a different keystore | error | error |
+//!
+//! The exception applies once the cluster has deleted any key. An unproven keystore may then be an
+//! outdated copy that still has the key. So the node sends a probe for each key that it reads, and
+//! serves the key only if a majority has it too. A node without a quorum serves the key unless
+//! another node contradicts, because keys must stay usable when the other nodes fail.
+//!
+//! `ensure_shared` fails unless the keystore is proven, and sends a probe if necessary.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -27,9 +34,9 @@ use crate::error::cluster_unavailable;
 const WAIT_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
 
 impl<M: MemberProber> SharedKeyStore<M> {
-    /// Records that this keystore replaces `former` in a reload that has not changed its settings.
-    /// If `former` was verified, keys are served without a confirmation, so that a reload during an
-    /// outage doesn't stop this node.
+    /// Inherits the proof of `former`, which this keystore replaces in a reload that has not
+    /// changed its settings. If `former` was proven, keys are served without a probe for each, so
+    /// that a reload during an outage doesn't stop this node.
     pub fn continue_after(&self, former: &Self) {
         let was_proven = {
             let former = former.state();
@@ -42,7 +49,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         self.state().was_proven_before_reload = was_proven;
     }
 
-    /// Reads a key. If the keystore may be an outdated copy, the other nodes must confirm the key.
+    /// Reads a key. If the keystore may be an outdated copy, the other nodes must have the key too.
     pub(super) async fn read(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let value = self.check_read_result(self.store.get(name).await).await?;
         if self.may_be_outdated_copy() && !self.may_serve(name, &value).await {
@@ -51,11 +58,11 @@ impl<M: MemberProber> SharedKeyStore<M> {
         Ok(value)
     }
 
-    /// Reads a key that may have been deleted recently.
+    /// Reads a key from the keystore's primary server, because it may have been deleted recently.
     ///
-    /// The other nodes can't confirm such a key: they may read from a lagging replica of the
-    /// keystore, which still has the deleted key. So if this node has a quorum, it requires that
-    /// the whole keystore is verified.
+    /// A probe for this one key would prove nothing: the other nodes may read from a lagging
+    /// replica, which still has the deleted key. So a node with a quorum requires instead that the
+    /// whole keystore is proven.
     pub(super) async fn read_newest(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let value = self
             .check_read_result(self.store.get_newest(name).await)
@@ -67,14 +74,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
         Ok(value)
     }
 
-    /// Returns whether the keystore may have keys that the cluster has deleted: it is not verified,
+    /// Returns whether the keystore may have keys that the cluster has deleted: it is not proven,
     /// and the cluster has deleted at least one key.
     fn may_be_outdated_copy(&self) -> bool {
-        let is_trusted = {
+        let is_proven = {
             let state = self.state();
             state.status == VerificationStatus::Proven || state.was_proven_before_reload
         };
-        !is_trusted && self.members.has_removed_keys()
+        !is_proven && self.members.has_ever_deleted_key()
     }
 
     /// Returns whether a majority has the key `name` with this `value`, or this node has no quorum
@@ -101,26 +108,27 @@ impl<M: MemberProber> SharedKeyStore<M> {
             Err(_) => None,
         };
 
-        // An earlier verification would stand until a majority contradicts it. This key has none,
-        // so it needs a majority that confirms it.
-        let was_proven = false;
-        match responses.map(|responses| evaluate_responses(&responses, was_proven)) {
+        // The responses are judged like those for a whole keystore, but concern only this key.
+        let key_status =
+            responses.map(|responses| evaluate_responses(&responses, /* was_proven */ false));
+        match key_status {
+            // A majority has the key.
             Some(VerificationStatus::Proven) => true,
+            // Another node contradicts.
             Some(VerificationStatus::Apart(_)) => false,
+            // Too few nodes have responded.
             Some(VerificationStatus::Unproven) | None => !self.members.has_quorum(),
         }
     }
 
-    /// Passes a read result through unless the result of the verification forbids that.
-    ///
-    /// `NotFound` requires confirmation that all nodes see the same keystore. A successful read is
-    /// rejected only if other nodes are known to see a different one.
+    /// Applies the table in the module documentation to the `result` of a read. The callers apply
+    /// the exception for an outdated copy.
     async fn check_read_result<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         let was_probed = self.state().probed_at.is_some();
         match result {
             Ok(value) => {
-                // Wait only for the first verification: an existing key can be used without contact
-                // to the other nodes.
+                // Probe only if this node has never done so. Later reads use the last status, so
+                // that they don't wait for unreachable nodes.
                 let verification = if was_probed {
                     self.verification_result()
                 } else {

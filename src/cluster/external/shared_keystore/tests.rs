@@ -99,7 +99,7 @@ impl MemberProber for FakePeers {
         Some(join_all(responses).await)
     }
 
-    fn has_removed_keys(&self) -> bool {
+    fn has_ever_deleted_key(&self) -> bool {
         true
     }
 
@@ -333,9 +333,9 @@ async fn a_migration_distinguishes_keystore_services_with_the_same_keys() {
     }
 }
 
-/// AWS and GCP may list a new key to one node but not yet to another. A node with the key therefore
-/// responds `Unknown` to an empty keystore if listings lag, and `Other` (a different keystore) only
-/// if they don't.
+/// AWS and GCP may list a new key to one node but not yet to another. Here a node whose keystore is
+/// empty probes a node that has a key. If listings lag, the response must be `Unknown`. Otherwise
+/// it is `Other`, which means a different keystore.
 #[tokio::test]
 async fn a_lagging_listing_is_not_mistaken_for_a_different_keystore() {
     for (lag, expected) in [
@@ -378,7 +378,9 @@ async fn no_key_is_created_or_reported_missing_until_a_majority_confirms() {
     assert!(matches!(absent, Err(StoreError::Unavailable { .. })));
     assert!(first.create(name("new"), value()).await.is_err());
 
-    // A request that arrives just after a probe waits for the next one.
+    // With node2 back, a majority can confirm the keystore. Advance the clock, so that the failed
+    // probe counts as older than the next request. `create` then waits for a new probe, and
+    // succeeds.
     tokio::time::advance(Duration::from_millis(1)).await;
     peers.set("node2", FakePeer::Node(second));
     first.create(name("new"), value()).await.expect("created");
@@ -431,34 +433,36 @@ async fn a_busy_node_is_probed_again() {
     }
 }
 
-/// Two of three nodes switch to another keystore. The third finds out only when they probe it.
+/// Two of three nodes switch to another keystore. The remaining node finds out only when one of
+/// them probes it.
 #[tokio::test(start_paused = true)]
 async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
     let peers = FakePeers::default();
     let (old, new) = (store_with_key("1").await, store_with_key("2").await);
-    let [last, second, third] = [(); 3].map(|()| peers.add(Arc::clone(&old)));
-    last.verify_shared().await.expect("verified");
-    for (node_name, node) in [("node2", &second), ("node3", &third)] {
-        let members = node.members.clone();
-        let moved = SharedKeyStore::new(Arc::clone(&new), members, Vec::new());
-        peers.set(node_name, FakePeer::Node(moved));
-    }
-    last.get(name("key"))
+    let [remaining, second, third] = [(); 3].map(|()| peers.add(Arc::clone(&old)));
+    remaining.verify_shared().await.expect("verified");
+
+    let [moved, _] = [("node2", &second), ("node3", &third)].map(|(node_name, node)| {
+        let moved = SharedKeyStore::new(Arc::clone(&new), node.members.clone(), Vec::new());
+        peers.set(node_name, FakePeer::Node(Arc::clone(&moved)));
+        moved
+    });
+    remaining
+        .get(name("key"))
         .await
         .expect("served until the next verification");
-    let FakePeer::Node(second) = peers.nodes()[1].1.clone() else {
-        panic!("a node");
-    };
-    second.verify_shared().await.expect("verified");
+
+    moved.verify_shared().await.expect("verified");
     // Advance the paused clock, so that the remaining node probes again.
     tokio::time::advance(2 * KEYSTORE_REVERIFY_INTERVAL).await;
+    // Wait for that verification, which runs in a background task.
     for _ in 0..100_000 {
-        if last.verification_result().is_err() {
+        if remaining.verification_result().is_err() {
             break;
         }
         tokio::task::yield_now().await;
     }
-    assert!(last.get(name("key")).await.is_err());
+    assert!(remaining.get(name("key")).await.is_err());
 }
 
 /// The keystore of the other nodes stalls while a restarted node verifies its own, which is an

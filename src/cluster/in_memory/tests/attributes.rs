@@ -39,7 +39,7 @@ impl ModelHarness {
     }
 
     fn attributes(&self, key_name: &str) -> KeyAttributes {
-        expect_ready(self.store.get_all(name(key_name), 1))
+        expect_ready(self.store.get_all(name(key_name), FIRST_VERSION))
             .expect("a key")
             .attributes
     }
@@ -128,6 +128,9 @@ fn an_alias_refers_to_one_key() {
     let mut harness = ModelHarness::with_attributes();
     harness.run(&Step::Create("b"));
     harness.run(&Step::Delete("a"));
+
+    // A new alias can't be an existing alias, or the name of a key. The removed key "a" can still
+    // be restored, so it keeps its name and its alias.
     for taken in [ALIAS, "a", "b"] {
         assert!(
             matches!(
@@ -137,6 +140,9 @@ fn an_alias_refers_to_one_key() {
             "{taken}"
         );
     }
+
+    // A move must name the key that has the alias. A mismatch looks like a concurrent change of the
+    // alias, so the error is transient.
     let take_from =
         |other: &str| harness.alias("b", ALIAS, AliasChange::MoveFrom(other.to_owned()));
     assert!(take_from("other").is_err_and(|error| error.is_transient()));
@@ -163,12 +169,15 @@ fn an_alias_refers_to_one_key() {
 fn a_merge_keeps_the_aliases_of_the_cluster() {
     let mut harness = ModelHarness::with_attributes();
     let snapshot = harness.store.raft.with_state(State::for_snapshot);
+
+    // An alias that the cluster has deleted stays deleted.
     harness
         .alias("a", ALIAS, AliasChange::Delete)
         .expect("deleted");
     harness.merge(&snapshot);
     harness.assert_target(None);
 
+    // An alias that belongs to another key stays with that key, and is reported as a conflict.
     harness.replace_with_empty_cluster();
     expect_ready(harness.store.create(name("b"), value())).expect("created");
     harness
@@ -230,12 +239,17 @@ fn keys_with_an_alias_or_a_protection_do_not_leave_the_cluster() {
 fn attributes_above_the_limits_change_nothing() {
     let harness = ModelHarness::with_attributes();
     let before = harness.store.raft.with_state(State::content_digest);
+
+    // A key can have 50 tags, and "a" already has one.
+    let fifty_more_tags = tags(1..51);
+    // The attributes of a key can take 15 KiB. This text exceeds that in bytes, though not in
+    // characters.
     let long = KeyEdit {
         description: Some("é".repeat(8000)),
         ..KeyEdit::default()
     };
     for (key_name, oversized_change) in [
-        ("a", Change::Edit(tags(1..51))),
+        ("a", Change::Edit(fifty_more_tags)),
         ("b", Change::CreateWith(value(), long)),
     ] {
         assert!(

@@ -54,9 +54,11 @@ impl Replica for ReplicaWithLaggingMember {
 }
 
 fn store() -> RaftKeyStore<ReplicaWithLaggingMember> {
-    let seals = test_samples::seals(&[1]);
+    let seals = test_samples::record_sealer(&[1]);
     let replica = ReplicaWithLaggingMember::default();
-    let bootstrap_op = seals.bootstrap_op(false).expect("random bytes");
+    let bootstrap_op = seals
+        .bootstrap_op(/* keys_elsewhere */ false)
+        .expect("random bytes");
     let level = supported();
     for (request_id, op) in [(1, bootstrap_op), (2, Op::RaiseLevel { level })] {
         replica.0.apply(request_id, op).expect("a cluster");
@@ -71,19 +73,25 @@ fn remove_key_and_version(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> u12
     expect_ready(store.delete(name("a"))).expect("deleted");
     expect_ready(store.create(name("a"), value())).expect("created");
     expect_ready(store.rotate(name("a"), value())).expect("rotated");
-    for step in [Change::Disable(Some(1)), Change::Remove(1)] {
+    for step in [
+        Change::Disable(Some(FIRST_VERSION)),
+        Change::Remove(FIRST_VERSION),
+    ] {
         change(store, "a", step).expect("changed");
     }
     removed_key_ids(store)[0]
 }
 
 fn removed_key_ids(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> Vec<u128> {
-    let (deleted, _) = expect_ready(store.list_deleted("", None, 9)).expect("listed");
+    let (deleted, _) = expect_ready(store.list_deleted(
+        /* prefix */ "", /* start */ None, /* limit */ 9,
+    ))
+    .expect("listed");
     deleted.into_iter().map(|deleted| deleted.id).collect()
 }
 
 fn has_first_version(store: &RaftKeyStore<ReplicaWithLaggingMember>) -> bool {
-    let key = expect_ready(store.get_all(name("a"), 1)).expect("a key");
+    let key = expect_ready(store.get_all(name("a"), FIRST_VERSION)).expect("a key");
     key.first != VersionState::Erased
 }
 
@@ -93,7 +101,11 @@ fn a_purge_needs_all_members_unless_the_check_is_skipped() {
     let id = remove_key_and_version(&store);
     for check in [PurgePrecondition::Required, PurgePrecondition::Skipped] {
         let purges = [
-            change(&store, "a", Change::Purge(Deleted::Version(1), check)),
+            change(
+                &store,
+                "a",
+                Change::Purge(Deleted::Version(FIRST_VERSION), check),
+            ),
             change(&store, "a", Change::Purge(Deleted::Key(id), check)),
         ];
         for result in purges {
@@ -125,9 +137,13 @@ fn purges_are_postponed_while_a_member_may_serve_cached_keys() {
                 .expect("the due tasks ran");
         }
     };
-    // The hour of the removal doesn't count. After the retention period, the member may serve
-    // cached keys for two more hours.
-    pass_hours(1 + RETENTION_HOURS + 1);
+
+    // The retention period begins after the hour of the removal. When it has ended, the member may
+    // still serve cached keys for two hours.
+    let (hour_of_removal, cache_hours) = (1, 2);
+    let hours_until_purge = hour_of_removal + RETENTION_HOURS + cache_hours;
+
+    pass_hours(hours_until_purge - 1);
     assert!(has_first_version(&store) && !removed_key_ids(&store).is_empty());
     pass_hours(1);
     assert!(!has_first_version(&store) && removed_key_ids(&store).is_empty());

@@ -5,6 +5,10 @@
 //! key is a removed key that has become part of a newer key, which then decrypts its ciphertexts.
 //! The combined key computes HMACs with the HMAC key of exactly one of its parts.
 //!
+//! A cluster starts at its lowest *feature level*, at which keys can only be created, used and
+//! deleted for good. Versions, settings, removed keys and the clock exist only after
+//! [`Step::Raise`].
+//!
 //! The tests with real processes and the simulation include this file too, so it uses no other
 //! module of the crate.
 
@@ -285,8 +289,8 @@ impl Key {
     fn change_version(&mut self, number: usize, change: VersionChange, until: u64) -> StepResult {
         use KeyVersionStage::{Disabled, Enabled, Erased, Removed};
 
-        // A restored version of an added key is enabled at once, because `Enable` reaches only the
-        // key's own versions.
+        // Only `Restore` can also reach the version of an added key. It enables that version at
+        // once, because no later `Enable` could.
         if matches!(change, VersionChange::Restore)
             && let Some(result) = self.change_added_version(number, Enabled)
         {
@@ -328,12 +332,14 @@ impl Key {
     /// Moves the removed version `number` of an added key to `new_stage`. Refuses if several added
     /// keys have such a version.
     ///
-    /// Returns `None` if the caller must apply the request to this key's own version instead.
+    /// Returns `None` and changes nothing if `number` refers to this key's own version instead.
     fn change_added_version(
         &mut self,
         number: usize,
         new_stage: KeyVersionStage,
     ) -> Option<StepResult> {
+        // If both keys have this number, it refers to the own version, unless that is enabled. An
+        // enabled version can be neither restored nor purged, so it can't be meant.
         let own_version_takes_precedence = matches!(
             self.versions.get(number - 1),
             Some(KeyVersionStage::Disabled | KeyVersionStage::Removed(_) | KeyVersionStage::Erased)
@@ -535,12 +541,16 @@ impl Model {
             }
             key.purge_expired_versions(hours);
         }
+
+        // The versions of added keys expire too, whether their owner is current or removed. The own
+        // versions of a removed key don't expire until that key is restored.
         let removed = self.deleted.iter_mut().map(|removed| &mut removed.key);
         for key in self.keys.values_mut().chain(removed) {
             key.added
                 .iter_mut()
                 .for_each(|added| added.purge_expired_versions(hours));
         }
+
         self.deleted.retain(|removed| removed.until > hours);
     }
 
@@ -552,25 +562,7 @@ impl Model {
             RestoreMode::OriginalName | RestoreMode::Disabled => name,
             RestoreMode::As(to) => to,
             RestoreMode::AddToKey { gives_hmac } => {
-                let Some(key) = self.keys.get_mut(name) else {
-                    return StepResult::NotFound;
-                };
-                let deleted = &self.deleted[position].key;
-                if key.added.len() + deleted.added.len() + 1 > ADDED_MAX {
-                    return StepResult::Refused;
-                }
-                let mut deleted = self.deleted.remove(position).key;
-                for stage in &mut deleted.versions {
-                    if *stage == KeyVersionStage::Disabled {
-                        *stage = KeyVersionStage::Enabled;
-                    }
-                }
-                if gives_hmac {
-                    key.hmac_of = deleted.hmac_of;
-                }
-                key.added.append(&mut deleted.added);
-                key.added.push(deleted);
-                return StepResult::Done;
+                return self.add_to_key(name, position, gives_hmac);
             }
         };
         if self.has(to) {
@@ -579,6 +571,32 @@ impl Model {
         let mut key = self.deleted.remove(position).key;
         key.is_disabled |= matches!(mode, RestoreMode::Disabled);
         self.keys.insert(to, key);
+        StepResult::Done
+    }
+
+    /// Makes the removed key at `position` in `self.deleted` a part of the current key `name`.
+    fn add_to_key(&mut self, name: &str, position: usize, gives_hmac: bool) -> StepResult {
+        let Some(key) = self.keys.get_mut(name) else {
+            return StepResult::NotFound;
+        };
+        let deleted = &self.deleted[position].key;
+        if key.added.len() + deleted.added.len() + 1 > ADDED_MAX {
+            return StepResult::Refused;
+        }
+
+        // Enable the disabled versions now, because `Enable` can't reach those of an added key.
+        let mut deleted = self.deleted.remove(position).key;
+        for stage in &mut deleted.versions {
+            if *stage == KeyVersionStage::Disabled {
+                *stage = KeyVersionStage::Enabled;
+            }
+        }
+
+        if gives_hmac {
+            key.hmac_of = deleted.hmac_of;
+        }
+        key.added.append(&mut deleted.added);
+        key.added.push(deleted);
         StepResult::Done
     }
 }

@@ -54,6 +54,9 @@ fn settings() -> Settings {
     }
 }
 
+/// The byte that the cluster's root key repeats 32 times.
+const ROOT_KEY_BYTE: u8 = 1;
+
 fn root_key(byte: u8) -> RootKey {
     RootKey::from_bytes(Key256::new([byte; 32]))
 }
@@ -99,9 +102,9 @@ async fn run(
     stop_receiver: oneshot::Receiver<()>,
 ) {
     let storage = Storage::open(&path, hooks).expect("a data directory");
-    let keyring = Keyring::new(vec![root_key(1)]).expect("a keyring");
+    let keyring = Keyring::new(vec![root_key(ROOT_KEY_BYTE)]).expect("a keyring");
     let seals = Arc::new(RecordSealer::new(keyring));
-    let founder = Arc::clone(&seals);
+    let bootstrap_seals = Arc::clone(&seals);
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     listener.set_nonblocking(true).expect("a socket");
     let parts = RaftNodeParts {
@@ -112,7 +115,8 @@ async fn run(
         keyring: seals.keyring(),
         root_keys: Published::new(Vec::new()),
         can_migrate: Published::new(false),
-        found: Arc::new(move || founder.bootstrap_op(false)),
+        // Builds the operation with which this node founds the cluster.
+        found: Arc::new(move || bootstrap_seals.bootstrap_op(/* keys_elsewhere */ false)),
     };
     let exit_guard = |name| ActorExitGuard::new(name, |_| {});
     let node = ClusterNode::start(parts, &Handle::current(), exit_guard)
@@ -233,6 +237,10 @@ async fn no_plaintext_key_is_on_the_disk() {
         assert_eq!(store.get(name).await.expect("a value").expose(), secret);
     }
 
+    // Search for both ends of the secret, so that a partial copy is found too.
+    let (secret_start, secret_end) = (&secret[..12], &secret[20..]);
+    let root_key_bytes = [ROOT_KEY_BYTE; 32];
+
     let mut files = vec![root.path().to_owned()];
     let mut bytes = 0;
     let mut has_name = false;
@@ -246,7 +254,7 @@ async fn no_plaintext_key_is_on_the_disk() {
         let content = std::fs::read(&path).expect("a file");
         bytes += content.len();
         has_name |= content.windows(6).any(|window| window == b"my-key");
-        for part in [&secret[..12], &secret[20..], &[1; 32][..]] {
+        for part in [secret_start, secret_end, &root_key_bytes[..]] {
             let contains_part = content.windows(part.len()).any(|window| window == part);
             assert!(!contains_part, "{} holds a part of the key", path.display());
         }

@@ -32,15 +32,15 @@ struct Node {
     state: State,
     changes: PolicyChanges,
     revision: u64,
-    requests: u128,
+    last_request_id: u128,
 }
 
 impl Node {
     /// Applies `ops` as the storage layer applies a log entry.
     fn apply(&mut self, ops: Vec<Op>) {
         let proposals = ops.into_iter().map(|op| {
-            self.requests += 1;
-            let request_id = self.requests;
+            self.last_request_id += 1;
+            let request_id = self.last_request_id;
             Proposal { request_id, op }
         });
         let command = Command {
@@ -49,10 +49,14 @@ impl Node {
         let was_restoring = self.state.restore_in_progress().is_some();
         let (_, changes) = self.state.apply(&command);
         self.revision += 1;
-        if was_restoring == self.state.restore_in_progress().is_some() {
-            self.changes.record_changes(self.revision, &changes);
-        } else {
+
+        let is_restoring = self.state.restore_in_progress().is_some();
+        let restore_began_or_ended = is_restoring != was_restoring;
+        if restore_began_or_ended {
+            // All stored policies stop or start to apply, so there is no list of changes.
             self.changes = PolicyChanges::unknown_until(self.revision);
+        } else {
+            self.changes.record_changes(self.revision, &changes);
         }
     }
 
@@ -106,7 +110,8 @@ impl Node {
             })
             .collect();
         ops.push(Op::BeginRestore {
-            restore_id: self.requests + 1000,
+            // Any ID will do that no earlier restore or request has used.
+            restore_id: self.last_request_id + 1000,
             cluster_id: ClusterId([1; 16]),
             roots: vec![root()],
         });
@@ -188,7 +193,8 @@ fn incremental_updates_match_a_full_rebuild() {
             state: bootstrapped(),
             changes: PolicyChanges::default(),
             revision: 0,
-            requests: 10,
+            // Start above the request IDs that `bootstrapped` has used.
+            last_request_id: 10,
         };
         let mut configured_identity = "bob";
         let mut set = configured(configured_identity);

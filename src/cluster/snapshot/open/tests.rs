@@ -1,15 +1,18 @@
 //! Tests of opening snapshot files: only a complete one is accepted, and its operations restore the
 //! original state.
 //!
-//! `seals(&[1])` has the sample root key 1. `cluster(&seals, 500, 200)` is a state with 500 keys of
-//! 200 bytes each, one policy and one identity. The argument of `batches` is any restore ID.
+//! `record_sealer(&[1])` has the sample root key 1. `cluster(&seals, 500, 200)` is a state with 500
+//! keys of 200 bytes each, one policy and one identity. The argument of `batches` is any restore
+//! ID.
 
 use keswick_base::limits::BATCH_BYTES_MAX;
 use keswick_state_machine::level::supported;
 use keswick_state_machine::{Command, Outcome, image};
 
 use super::*;
-use crate::test_samples::{apply, backup, bootstrapped, cluster, root_key, rotate, sealed, seals};
+use crate::test_samples::{
+    apply, backup, bootstrapped, cluster, encrypt_snapshot, record_sealer, root_key, rotate,
+};
 
 /// A request ID that the sample states have not used.
 const UNUSED_REQUEST_ID: u128 = 4;
@@ -25,7 +28,7 @@ fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
 
 #[test]
 fn a_backup_restores_what_was_backed_up() {
-    let old_seals = seals(&[1]);
+    let old_seals = record_sealer(&[1]);
     let old = cluster(&old_seals, 500, 200);
     let opened = open(&backup(&old_seals, &old), &old_seals).expect("a backup");
     let mut new = bootstrapped(&old_seals);
@@ -44,7 +47,7 @@ fn a_backup_restores_what_was_backed_up() {
 
 #[test]
 fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[1]);
     let mut old = cluster(&seals, 3, 20);
     for value in [b"two", b"new"] {
         rotate(&seals, &mut old, "key-1", value);
@@ -70,7 +73,7 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
 
 #[test]
 fn batches_of_large_records_have_fewer_operations() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[1]);
     let key_bytes = 14_000;
     let state = cluster(&seals, 12, key_bytes);
     let opened = open(&backup(&seals, &state), &seals).expect("a backup");
@@ -88,7 +91,7 @@ fn batches_of_large_records_have_fewer_operations() {
 
 #[test]
 fn an_empty_backup_is_valid() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[1]);
     let content = backup(&seals, &bootstrapped(&seals));
     let opened = open(&content, &seals).expect("a backup");
     assert_eq!(opened.batches(1).count(), 1);
@@ -96,7 +99,7 @@ fn an_empty_backup_is_valid() {
 
 #[test]
 fn a_truncated_or_modified_backup_is_rejected() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[1]);
     let content = backup(&seals, &cluster(&seals, 300, 10_000));
     let open = |content: &[u8]| {
         OpenedSnapshot::open(content, &State::default(), &seals)
@@ -151,27 +154,27 @@ fn a_truncated_or_modified_backup_is_rejected() {
 
 #[test]
 fn the_error_for_a_missing_root_key_includes_its_id() {
-    let old_seals = seals(&[1]);
+    let old_seals = record_sealer(&[1]);
     let content = backup(&old_seals, &cluster(&old_seals, 1, 10));
-    let error = open(&content, &seals(&[2]))
+    let error = open(&content, &record_sealer(&[2]))
         .err()
         .expect("refused")
         .to_string();
     assert!(error.contains(&root_key(1).id().to_string()), "{error}");
-    assert!(open(&content, &seals(&[2, 1])).is_ok());
+    assert!(open(&content, &record_sealer(&[2, 1])).is_ok());
 }
 
 /// During a root key rotation, records are encrypted with both the old and the new key.
 #[test]
 fn a_backup_needs_the_root_keys_of_all_its_records() {
-    let both_seals = seals(&[2, 1]);
-    let mut state = cluster(&seals(&[1]), 3, 10);
+    let both_seals = record_sealer(&[2, 1]);
+    let mut state = cluster(&record_sealer(&[1]), 3, 10);
     let next = both_seals
         .next_root_key_op(&state, root_key(2).id())
         .expect("a proposal");
     apply(&mut state, UNUSED_REQUEST_ID, next);
     let content = backup(&both_seals, &state);
-    let error = open(&content, &seals(&[2])).err();
+    let error = open(&content, &record_sealer(&[2])).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Seal(_))),
         "{error:?}"
@@ -182,10 +185,10 @@ fn a_backup_needs_the_root_keys_of_all_its_records() {
 /// A snapshot file can be authentic and still have content that no cluster may restore.
 #[test]
 fn an_authentic_backup_with_invalid_content_is_rejected() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[1]);
     let state = cluster(&seals, 2, 10);
     let sealer = seals.current_sealer(&state).expect("a sealer");
-    let garbage = sealed(&sealer, b"garbage that is sealed");
+    let garbage = encrypt_snapshot(&sealer, b"garbage that is sealed");
     let error = open(&garbage, &seals).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Image(_))),
@@ -195,7 +198,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     // Each bootstrap draws a new cluster ID, so this content doesn't match the sealer of `state`.
     let mut image = Vec::new();
     image::write(&bootstrapped(&seals), &mut image).expect("an image");
-    let from_another_cluster = sealed(&sealer, &image);
+    let from_another_cluster = encrypt_snapshot(&sealer, &image);
     let error = open(&from_another_cluster, &seals).err();
     assert!(
         matches!(error, Some(OpenSnapshotError::Contradiction)),
@@ -220,7 +223,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
 
 #[test]
 fn a_snapshot_shares_the_keys_of_a_similar_state() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[1]);
     let old = cluster(&seals, 3, 20);
     let mut current = old.clone();
     rotate(&seals, &mut current, "key-1", b"two");
@@ -235,7 +238,7 @@ fn a_snapshot_shares_the_keys_of_a_similar_state() {
 
 #[test]
 fn a_record_that_no_operation_restores_is_rejected() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[1]);
     let mut rotated = cluster(&seals, 3, 20);
     rotate(&seals, &mut rotated, "key-1", b"two");
 

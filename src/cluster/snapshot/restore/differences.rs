@@ -114,14 +114,20 @@ fn compare_file(
 
     if !cluster.keys_elsewhere() {
         let report = compare(old, cluster, seals)?;
-        summary.missing = report.missing.len();
-        // Count missing removed keys only until the takeover has ended. Later, the cluster purges
+        // A merge would add these keys to the cluster. They are in use in the old data, or are
+        // removed there but still restorable.
+        let missing_keys_in_use = &report.missing;
+        let missing_removed_keys = &report.removed;
+        summary.missing = missing_keys_in_use.len();
+        // Count the removed keys only until the takeover has ended. Later, the cluster purges
         // removed keys that the file still has, and those are not lost.
         if cluster.awaits_merge() {
-            summary.missing += report.removed.difference(&report.missing).count();
+            // A name can be in both sets, and counts only once.
+            summary.missing += missing_removed_keys.difference(missing_keys_in_use).count();
         }
-        summary.differing_secrets = report
-            .deleted
+
+        let deleted_in_cluster = &report.deleted;
+        summary.differing_secrets = deleted_in_cluster
             .union(&report.conflicts)
             .filter(|name| StoredName::decode(name).is_secret())
             .count();

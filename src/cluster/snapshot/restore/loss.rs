@@ -5,6 +5,8 @@
 //! version that the cluster neither has nor remembers to have deleted.
 //!
 //! A deleted key is usually kept as a *removed* key, which can be restored until it is *purged*.
+//! Its deadline is an hour on the *cluster clock*, which counts the hours that the cluster has been
+//! running.
 
 use keswick_state_machine::{RemovedKeyRecord, RemovedStage, State};
 
@@ -31,23 +33,26 @@ pub(crate) fn loss_since(
     current: &State,
     seals: &RecordSealer,
 ) -> Result<Option<Loss>, SealError> {
-    // Reduce the cluster's state to what a file would hold, so that the two are comparable. That
-    // may reset the cluster clock, so read the clock from `current`.
-    let new = current.for_snapshot();
+    // Reduce the cluster's state to what a file would hold. That may reset the cluster clock, so
+    // read the clock first.
+    let now_hours = current.hours();
+    let comparable = current.for_snapshot();
     let is_restorable = |key: &RemovedKeyRecord| {
         matches!(
             key.stage,
-            RemovedStage::Kept { until } if until > current.hours()
+            RemovedStage::Kept { until } if until > now_hours
         )
     };
 
     let mut has_lost_settings = false;
     let mut has_unknown_removed_key = false;
     let names = old.key_names().into_iter();
-    for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
-        let plan = plan(old, &new, seals, name)?;
+    for name in names.filter(|name| old.named_keys(name) != comparable.named_keys(name)) {
+        let plan = plan(old, &comparable, seals, name)?;
         if plan.has_unknown_material {
-            let loss = if new.remembers_deletions_since(old) {
+            // The cluster remembers only its latest deletions. If it has forgotten some since the
+            // file was written, the unknown material may have been deleted on purpose.
+            let loss = if comparable.remembers_deletions_since(old) {
                 Loss::Keys
             } else {
                 Loss::Undecided
@@ -57,7 +62,7 @@ pub(crate) fn loss_since(
 
         // Missing material of a removed key is no loss once all removed keys of the name have
         // expired, both in the file and in the cluster.
-        let has_restorable_key = [old, &new].iter().any(|state| {
+        let has_restorable_key = [old, &comparable].iter().any(|state| {
             state
                 .removed_keys_of(name)
                 .any(|(_, key)| is_restorable(key))

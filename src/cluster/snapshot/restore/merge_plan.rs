@@ -12,12 +12,14 @@
 //! | source | a key or secret in the snapshot |
 //! | counterpart | the cluster's key or secret that a source is compared with |
 //! | removed | deleted, but restorable until it is *purged* |
-//! | current | has its name, and is not removed |
-//! | added key | a removed key that decrypts as part of another key, its *owner* |
+//! | current | the key that clients get under the name; a name has at most one |
+//! | added key | a removed key that an operator has attached to a newer key, its *owner* |
 //! | in use | current, or added to the current key |
 //! | material | the confidential bytes of a version |
 //! | secret | a KV secret |
-//! | takeover | a second site runs the cluster, which accepts new keys only from a merge |
+//!
+//! For example, the key `k` is removed by mistake, and a client creates a new `k`. The operator
+//! adds the old key to the new one, so that `k` decrypts the ciphertexts of both.
 
 mod cases;
 mod conflict;
@@ -42,22 +44,25 @@ use crate::root_key::seals::{RecordSealer, SealError};
 #[derive(Default, Debug)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
-    /// Whether the cluster has removed or purged a source that the snapshot uses, or one of its
-    /// versions. The merge doesn't undo that. If the cluster has used the name again, that is a
+    /// Whether the cluster has deleted a key, secret or version that is still in use in the
+    /// snapshot. The merge doesn't undo that. If the cluster has used the name again, that is a
     /// conflict instead.
     pub(super) found_deletion_in_cluster: bool,
     pub(crate) conflicts: BTreeSet<MergeConflict>,
-    /// Whether a key in use has material that the cluster neither has nor remembers to have
-    /// deleted. If both sides have the key, the cluster's side decides whether it is in use.
+    /// Whether the snapshot has material of a key in use that the cluster neither has nor remembers
+    /// having deleted. The snapshot may then hold its only copy, and must be kept.
+    ///
+    /// A key that both sides have counts as in use if the cluster uses it.
     pub(crate) has_unknown_material: bool,
     /// Whether a key that is removed, in the snapshot or in the cluster, has material that only the
     /// snapshot knows.
     pub(crate) has_unknown_removed_material: bool,
-    /// Whether the cluster lacks settings that the snapshot has for a key in use. There are two
+    /// Whether the cluster lacks settings that the snapshot has for a key in use. There are three
     /// cases:
     ///
     /// * The key has attributes only in the snapshot.
     /// * The key has an added key in the snapshot. The cluster has both keys, but not their link.
+    /// * The key records a change to the credentials of AWS KMS clients, and is left out.
     pub(crate) cluster_lacks_settings: bool,
 }
 
@@ -83,7 +88,7 @@ impl Plan {
     }
 
     /// Adds a step that gives the cluster a key or a version.
-    fn add_material(&mut self, op: Op, usage: Usage) {
+    fn store_material(&mut self, op: Op, usage: Usage) {
         self.note_unknown_material(usage);
         self.steps.push(Step {
             op,
@@ -92,9 +97,9 @@ impl Plan {
         });
     }
 
-    /// Like [`Self::add_material`], for an `op` that must be proposed under its original request
+    /// Like [`Self::store_material`], for an `op` that must be proposed under its original request
     /// ID.
-    fn add_material_with_request_id(&mut self, op: Op, request_id: RequestId, usage: Usage) {
+    fn store_material_with_request_id(&mut self, op: Op, request_id: RequestId, usage: Usage) {
         self.note_unknown_material(usage);
         self.steps.push(Step {
             op,

@@ -3,8 +3,16 @@
 
 use super::*;
 use crate::snapshot::open::OpenedSnapshot;
-use crate::test_samples::{cluster, seals};
+use crate::test_samples::{cluster, record_sealer};
 
+/// The byte that the sample root key repeats.
+const ROOT_KEY_BYTE: u8 = 1;
+
+/// Size of each sample key.
+const KEY_BYTES: usize = 10_000;
+
+/// Starts to write `state` to the returned stream. The writer holds one of `permits` until it ends,
+/// so acquiring that permit waits for the writer.
 fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> SnapshotStream {
     let sealer = seals.current_sealer(&state).expect("a sealer");
     let permit = Arc::clone(permits).try_acquire_owned().expect("a permit");
@@ -19,9 +27,10 @@ fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> Snapsh
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_concatenated_chunks_form_the_backup() {
-    let seals = seals(&[1]);
-    // Large enough for several chunks.
-    let state = cluster(&seals, 300, 10_000);
+    let seals = record_sealer(&[ROOT_KEY_BYTE]);
+    // These keys take about 3 MB. The stream then has the header, and three chunks of up to 1 MiB.
+    let (key_count, chunk_count_min) = (300, 4);
+    let state = cluster(&seals, key_count, KEY_BYTES);
     let permits = Arc::new(Semaphore::new(1));
     let mut stream = begin(state.clone(), &seals, &permits);
     let mut content = Vec::new();
@@ -30,7 +39,7 @@ async fn the_concatenated_chunks_form_the_backup() {
         content.extend_from_slice(&chunk.expect("a piece"));
         chunk_count += 1;
     }
-    assert!(chunk_count >= 4, "{chunk_count}");
+    assert!(chunk_count >= chunk_count_min, "{chunk_count}");
     assert_eq!(stream.next().await, None);
     let opened =
         OpenedSnapshot::open(content.as_slice(), &State::default(), &seals).expect("a backup");
@@ -41,15 +50,19 @@ async fn the_concatenated_chunks_form_the_backup() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_the_stream_stops_the_writer() {
-    let seals = seals(&[1]);
+    let seals = record_sealer(&[ROOT_KEY_BYTE]);
     let permits = Arc::new(Semaphore::new(1));
-    let mut stream = begin(cluster(&seals, 1000, 10_000), &seals, &permits);
+    // These keys take far more than the stream buffers, so the writer has to wait for the reader.
+    let key_count = 1000;
+    let mut stream = begin(cluster(&seals, key_count, KEY_BYTES), &seals, &permits);
     assert!(stream.next().await.is_some_and(|chunk| chunk.is_ok()));
     assert_eq!(
         permits.available_permits(),
         0,
         "the writer ran ahead of the client"
     );
+
+    // The test hangs here unless the writer stops.
     drop(stream);
     let _permit = permits.acquire().await.expect("a permit");
 }

@@ -49,7 +49,8 @@ impl SnapshotDirectory {
 
         // Drop the cached pages, so that the verification reads the disk.
         system::drop_cached_pages(&output.file, 0, None);
-        check_read_back(self.open(name, state, Selection::All, seals)?.0, state)
+        let (content, _encryption) = self.open(name, state, Selection::All, seals)?;
+        check_read_back(content, state)
     }
 
     /// Creates the file `name`, replacing a leftover one.
@@ -127,6 +128,7 @@ impl SnapshotStorage for SnapshotDirectory {
         result.inspect_err(|_| drop(self.remove(&temporary)))
     }
 
+    /// Reads the file `name`. To save memory, the result reuses the equal records of `similar`.
     fn open(
         &self,
         name: &str,
@@ -151,15 +153,18 @@ impl SnapshotStorage for SnapshotDirectory {
         fs::remove_file(self.path.join(name))
     }
 
-    fn missing_bytes(&self, bytes: u64, database_growth: u64) -> u64 {
+    /// Returns how many bytes must be freed before a new file fits beside the node's database.
+    fn missing_bytes(&self, file_bytes: u64, database_growth: u64) -> u64 {
         // Ignore the errors: the next write reports them.
         let (Ok(Some(budget)), Ok(disk)) = (self.budget(), system::disk_space(&self.path)) else {
             return 0;
         };
-        budget
-            .reserve_for(DiskUse::ScheduledSnapshot)
-            .saturating_add(bytes + budget.headroom_for_table(database_growth))
-            .saturating_sub(disk.free_bytes)
+
+        let reserve = budget.reserve_for(DiskUse::ScheduledSnapshot);
+        // A large change makes the database write its state again, as a new table.
+        let database_headroom = budget.headroom_for_table(database_growth);
+        let needed = reserve.saturating_add(file_bytes + database_headroom);
+        needed.saturating_sub(disk.free_bytes)
     }
 }
 

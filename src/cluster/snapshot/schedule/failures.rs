@@ -43,7 +43,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         // Tell the other members that this node can't write the next file.
         let is_candidate = false;
-        self.announce_idle(is_candidate);
+        self.announce_not_writing(is_candidate);
     }
 
     /// Returns whether the last failure is so recent that this node must not try again yet.
@@ -55,13 +55,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     }
 
     /// Ends the failures that the listed `files` show to be over. `latest` is the time of the
-    /// newest usable file. `is_readable_again` says that the directory or bucket could be listed
-    /// this time, but not the time before.
-    pub(super) fn end_failures(
+    /// newest usable file. `has_listing_recovered` says that the directory or bucket could be
+    /// listed this time, but not the time before.
+    pub(super) fn clear_resolved_failures(
         &mut self,
         files: &[SnapshotFile],
         latest: Option<i64>,
-        is_readable_again: bool,
+        has_listing_recovered: bool,
     ) {
         let state_of = |name: &str| {
             files
@@ -78,7 +78,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             // A newer file of any member counts, because in a shared directory this node may never
             // get another turn.
             let has_newer_file = latest.is_some_and(|time| time > failure.failed_at);
-            is_readable_again || is_listed_now || has_newer_file
+            has_listing_recovered || is_listed_now || has_newer_file
         };
         if self.failure.take_if(has_ended).is_some() {
             self.unlisted_file = None;
@@ -87,7 +87,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
         // A failed cleanup is over once its file is gone, or is marked to be kept. If the listing
         // has failed, `files` is empty, and doesn't show that a file is gone.
-        if !self.is_unreadable {
+        if !self.has_listing_failed {
             self.cleanup_failure
                 .take_if(|failure| state_of(&failure.name).is_none_or(SnapshotState::is_kept));
         }

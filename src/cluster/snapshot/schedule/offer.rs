@@ -140,8 +140,8 @@ enum Availability {
 #[derive(Clone)]
 pub struct OfferedSnapshots {
     availability: Published<Availability>,
-    /// Unix time after which a backup job needs a new file, if any. A job requests one if no member
-    /// could confirm that the job's own newest file is complete.
+    /// Set if a backup job has requested a file that was written later than this Unix time. A job
+    /// does so if no member could confirm that the job's own newest file is complete.
     requested_after: Published<Option<i64>>,
     reads: Arc<Semaphore>,
     /// The file from which the last chunk was read. It stays open, so that a slow job can finish
@@ -179,13 +179,14 @@ impl OfferedSnapshots {
         self.set(Availability::Listed(offer));
     }
 
-    /// Offers no files, because the node has no cluster or no schedule.
-    pub(super) fn withdraw(&self, has_schedule: bool) {
-        self.set(if has_schedule {
-            Availability::NotListedYet
-        } else {
-            Availability::NoSchedule
-        });
+    /// Offers no files, because the node has no cluster yet whose files it could list.
+    pub(super) fn report_not_listed_yet(&self) {
+        self.set(Availability::NotListedYet);
+    }
+
+    /// Offers no files, because the node has no schedule.
+    pub(super) fn report_no_schedule(&self) {
+        self.set(Availability::NoSchedule);
     }
 
     /// Publishes `availability`, and also closes the open file if its job has stopped reading it.
@@ -194,7 +195,7 @@ impl OfferedSnapshots {
         lock(&self.open).take_if(|open| open.used_at.elapsed() > OPEN_FILE_IDLE_MAX);
     }
 
-    /// Returns the Unix time after which a job needs a file, if a job has requested one.
+    /// Returns the Unix time that a file must be newer than, if a backup job has requested one.
     pub(super) fn requested_after(&self) -> Option<i64> {
         **self.requested_after.load()
     }
@@ -230,6 +231,21 @@ impl OfferedSnapshots {
             });
         }
         listing
+    }
+
+    /// Waits for a permit, and runs [`Self::read_chunk`] on its own thread. Returns `None` if that
+    /// thread fails or takes too long.
+    async fn read_chunk_on_thread(self, name: String, offset: u64) -> Option<io::Result<Bytes>> {
+        let permit = Arc::clone(&self.reads).acquire_owned().await.ok()?;
+        let mut work = DetachedWork::start("snapshots", move || {
+            // The thread holds the permit, so a read that hangs still counts towards `READS_MAX`
+            // after its timeout.
+            let _permit = permit;
+            self.read_chunk(name, offset)
+        });
+
+        let thread_result = work.result_by(READ_TIMEOUT).await?;
+        thread_result.ok()
     }
 
     /// Reads the chunk at `offset` of the file `name`. An empty chunk marks the end of the file.
@@ -297,28 +313,17 @@ impl SnapshotFileSource for OfferedSnapshots {
     }
 
     fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>> {
-        let snapshots = self.clone();
-        // The thread holds the permit, so a read that hangs still counts towards `READS_MAX` after
-        // its timeout. `None` means that the thread has delivered no result.
-        let reading = async move {
-            let permit = Arc::clone(&snapshots.reads).acquire_owned().await.ok()?;
-            let mut work = DetachedWork::start("snapshots", move || {
-                let _permit = permit;
-                snapshots.read_chunk(name, offset)
-            });
-            work.result_by(READ_TIMEOUT).await?.ok()
-        };
-
+        let reading = self.clone().read_chunk_on_thread(name, offset);
         Box::pin(async move {
-            timeout(READ_TIMEOUT, reading)
-                .await
-                .ok()
-                .flatten()
-                .unwrap_or_else(|| Err(io::Error::other("no response in time")))
-                .map_err(|error| match error.kind() {
-                    io::ErrorKind::NotFound => SnapshotReadError::NotListed,
-                    _ => SnapshotReadError::Failed(os_error::reason(&error)),
-                })
+            // Unlike the limit of the thread, this one includes the wait for a permit.
+            let result = match timeout(READ_TIMEOUT, reading).await {
+                Ok(Some(result)) => result,
+                Ok(None) | Err(_) => Err(io::Error::other("no response in time")),
+            };
+            result.map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => SnapshotReadError::NotListed,
+                _ => SnapshotReadError::Failed(os_error::reason(&error)),
+            })
         })
     }
 }

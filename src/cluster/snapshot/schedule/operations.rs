@@ -53,11 +53,11 @@ impl FileOperations {
         limit: Duration,
         work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
     ) -> Result<T, SnapshotFileError> {
-        self.start(work)?
-            .result_by(limit)
-            .await
-            .ok_or_else(|| self.timed_out())?
-            .unwrap_or(Err(SnapshotFileError::NoThread))
+        match self.start(work)?.result_by(limit).await {
+            Some(Ok(result)) => result,
+            Some(Err(_thread_error)) => Err(SnapshotFileError::NoThread),
+            None => Err(self.timed_out()),
+        }
     }
 
     /// Runs `list`, which lists the files of `cluster`, like [`Self::run`]. The result of a listing
@@ -162,11 +162,18 @@ mod tests {
         );
 
         release.send(()).expect("sent");
-        let second = || Err(SnapshotFileError::NoThread);
-        assert!(operations.list(cluster, WAIT_TIMEOUT, second).await.is_ok());
+        let failing = || Err(SnapshotFileError::NoThread);
+        // This call returns the result of the late listing, and doesn't run `failing`.
         assert!(
             operations
-                .list(cluster, WAIT_TIMEOUT, second)
+                .list(cluster, WAIT_TIMEOUT, failing)
+                .await
+                .is_ok()
+        );
+        // Only the next call runs it.
+        assert!(
+            operations
+                .list(cluster, WAIT_TIMEOUT, failing)
                 .await
                 .is_err()
         );

@@ -10,7 +10,7 @@ use std::io;
 use keswick_state_machine::{RecordCounts, State};
 
 use super::retention::scheduled_snapshot_time;
-use super::storage::{SnapshotStorage, inspect_in_parts};
+use super::storage::{InspectError, SnapshotStorage, inspect_in_parts};
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::restore::loss::lacks_keys_of;
 
@@ -29,8 +29,7 @@ pub(super) struct PredecessorSearch {
 }
 
 impl PredecessorSearch {
-    /// Searches again, unless the files and the size of `state` are unchanged. A file that the root
-    /// keys don't open belongs to an unrelated cluster. Blocks.
+    /// Searches again, unless the files and the size of `state` are unchanged. Blocks.
     pub(super) fn repeat(
         self,
         storage: &dyn SnapshotStorage,
@@ -45,10 +44,16 @@ impl PredecessorSearch {
 
         let mut found = None;
         for name in &files {
-            let lacks_keys = |other: &State, _: &_| lacks_keys_of(other, state, seals);
+            let lacks_keys = |other: &State, _encryption: &_| lacks_keys_of(other, state, seals);
             // A large file is read in parts, with one result for each part.
-            let parts = inspect_in_parts(storage, name, state, seals, lacks_keys)?;
-            if parts.is_ok_and(|parts| parts.contains(&true)) {
+            let lacks_keys_by_part = match inspect_in_parts(storage, name, state, seals, lacks_keys)
+            {
+                Ok(results) => results,
+                // A file that the root keys don't open belongs to an unrelated cluster.
+                Err(InspectError::NotOpened(_)) => continue,
+                Err(InspectError::NotDelivered(error)) => return Err(error),
+            };
+            if lacks_keys_by_part.contains(&true) {
                 found = Some(storage.path_of(name));
                 break;
             }

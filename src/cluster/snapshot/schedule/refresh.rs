@@ -1,14 +1,11 @@
 //! Lists the snapshot files, reads the newest one, and publishes the results to the other members,
 //! to backup jobs, and for metrics and `kes diagnose`.
 //!
-//! The newest verified file is the *covered file*, whose keys count as backed up. It is *unusable*
-//! if this node can't restore it, and *outdated* if it needs a root key that has been replaced.
+//! A file is *verified* if it was read back after it was written. The newest verified file is the
+//! *covered file*: the keys in it count as backed up. It is *unusable* if this node can't open it.
 //!
-//! A *regular* file is the one that is due once per interval. A file is *verified* if it was read
-//! back after it was written.
-//!
-//! The times of files follow the clocks of most members. Adding `clock_correction` converts a time
-//! on this node's clock into such a time, and subtracting it converts back.
+//! The times in file names are in *cluster time*, which is the median of the members' clocks. That
+//! is this node's clock plus `clock_correction`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,51 +36,35 @@ const LISTED_FILES_MAX: usize = 200;
 impl<N: SnapshotNode> SnapshotScheduler<N> {
     /// Lists the files, queries the other members, and publishes the results. Returns the status
     /// that each other member has announced, with the time of its latest file.
-    pub(super) async fn refresh(
+    pub(super) async fn refresh_and_exchange_status(
         &mut self,
         schedule: &SnapshotSchedule,
         snapshots: &ClusterSnapshots,
     ) -> Vec<(NodeId, SnapshotStatus)> {
-        let files = self.list(schedule, snapshots).await;
+        let listing = self.list(schedule, snapshots).await;
+        let has_listing_recovered = self.has_listing_failed && listing.is_some();
+        self.has_listing_failed = listing.is_none();
+        let mut files = listing.unwrap_or_default();
         let now = self.node.now();
-        let correction = self.clock_correction;
-        let members_now = now + correction;
-        let is_readable_again = self.is_unreadable && files.is_some();
-        self.is_unreadable = files.is_none();
-        let mut files = files.unwrap_or_default();
+        let cluster_now = now + self.clock_correction;
 
-        let newest = newest_verified(&files, members_now).cloned();
-        // Remember the root key, because `update_coverage` replaces it.
+        // Read the newest file. Remember the root key, because `update_coverage` replaces it.
+        let newest = newest_verified(&files, cluster_now).cloned();
         let former_root_key = self.covered_file.cluster_root_key;
         self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
             .await;
         let has_root_key_changed = self.covered_file.cluster_root_key != former_root_key;
-
-        // This time decides when the next regular file is due, and `None` makes it due now. An
-        // outdated file doesn't count, because the former root key may be lost.
-        let mut last_regular_time = if self.covered_file.is_outdated {
-            None
-        } else {
-            latest_regular_time(&files, members_now).map(|time| time - correction)
-        };
-
-        // A file that can't be restored is no backup, and must not postpone the next one. The state
-        // `NotReadBack` also stands for a file that the node has failed to read.
         if self.covered_file.is_unusable
-            && let Some(file) = files
-                .iter_mut()
-                .find(|file| Some(&**file) == newest.as_ref())
+            && let Some(newest) = &newest
         {
-            file.state = SnapshotState::NotReadBack;
-            last_regular_time = None;
+            mark_as_unreadable(&mut files, newest);
         }
 
-        // The newest file counts as a backup unless it is outdated, unusable or from the future.
-        let is_restorable = !self.covered_file.is_outdated && !self.covered_file.is_unusable;
-        let backup =
-            newest.filter(|file| is_restorable && plausible_time(file, members_now).is_some());
-        let backup_time = backup.as_ref().map(|file| file.time - correction);
-        self.end_failures(&files, backup_time, is_readable_again);
+        // Publish the results.
+        let last_regular_time = self.last_regular_time(&files, cluster_now);
+        let backup = newest.filter(|file| self.counts_as_backup(file, cluster_now));
+        let backup_time = backup.as_ref().map(|file| self.local_time(file.time));
+        self.clear_resolved_failures(&files, backup_time, has_listing_recovered);
         self.offer(schedule, snapshots.cluster, &files, backup);
         self.announce_status(schedule, last_regular_time, now);
 
@@ -98,6 +79,32 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             now,
         );
         others
+    }
+
+    /// Converts a cluster time to the time on this node's clock.
+    fn local_time(&self, cluster_time: i64) -> i64 {
+        cluster_time - self.clock_correction
+    }
+
+    /// Returns whether the covered file `newest` is a backup: it can be restored, and its time is
+    /// not in the future.
+    fn counts_as_backup(&self, newest: &SnapshotFile, cluster_now: i64) -> bool {
+        self.covered_file.is_restorable() && plausible_time(newest, cluster_now).is_some()
+    }
+
+    /// Returns the local time of the last *regular* file, the kind that is due once per interval.
+    /// `None` makes the next one due now.
+    fn last_regular_time(&self, files: &[SnapshotFile], cluster_now: i64) -> Option<i64> {
+        // A file that can't be restored is no backup, and must not postpone the next one.
+        if !self.covered_file.is_restorable() {
+            return None;
+        }
+
+        let regular = files
+            .iter()
+            .filter(|file| FileKind::of(file) == FileKind::Regular);
+        let time = plausible_time(newest_verified(regular, cluster_now)?, cluster_now)?;
+        Some(self.local_time(time))
     }
 
     /// Tells the other members when the last regular file was written, and whether this node
@@ -115,18 +122,21 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             ..self.status
         };
 
-        let can_write_next_file = !self.is_backing_off(schedule) && !self.is_cut_off;
-        self.announce_idle(can_write_next_file);
+        let can_write_next_file = !self.is_backing_off(schedule) && !self.has_lost_quorum;
+        self.announce_not_writing(can_write_next_file);
     }
 
-    /// Returns the Unix time from which files are expected. It moves to `now` while the cluster has
-    /// never stored anything, and when the root key changes.
+    /// Returns the Unix time since which the cluster should have had a file. As long as it has
+    /// none, metrics and `kes diagnose` measure the age of the backup from this time.
+    ///
+    /// The time starts again while the cluster is empty and needs no file, and when a new root key
+    /// invalidates the existing files.
     fn files_expected_since(&self, now: i64, has_root_key_changed: bool) -> i64 {
         let previous = (**self.overview.load())
             .as_ref()
             .map(|overview| overview.since);
         match previous {
-            Some(since) if !self.is_unused && !has_root_key_changed => since,
+            Some(since) if !self.is_cluster_unused && !has_root_key_changed => since,
             _ => now,
         }
     }
@@ -148,13 +158,15 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let unverified = files
             .iter()
             .filter(|file| file.state == SnapshotState::Unverified);
+        // The listing has omitted a file that this node wrote, so it may omit others too.
         let is_listing_incomplete = self.unlisted_file.is_some();
+
+        // This includes the files of the other members.
+        let newest_file_age = self.youngest_age(others);
 
         self.overview.publish(Some(ScheduledSnapshots {
             interval: self.status.interval_seconds,
-            latest: self
-                .youngest_age(others)
-                .map(|age| now.saturating_sub_unsigned(age)),
+            latest: newest_file_age.map(|age| now.saturating_sub_unsigned(age)),
             since: expected_since,
             directory: match &schedule.destination {
                 SnapshotDestination::Directory(path) => path.display().to_string(),
@@ -165,7 +177,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 .cleanup_failure
                 .as_ref()
                 .map(|failure| failure.message.clone()),
-            files_are_unknown: self.is_unreadable || is_listing_incomplete,
+            files_are_unknown: self.has_listing_failed || is_listing_incomplete,
             cluster_id: Some(cluster.to_string()),
             files_with_lost_keys: with_lost_keys.count(),
             unverified_files: unverified.clone().count(),
@@ -250,8 +262,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         });
     }
 
-    /// Makes `newest`, a file together with its storage, the covered file. Reads the file's keys
-    /// into `coverage`, and updates `covered_file`. An unusable or outdated file counts as empty.
+    /// Reads the file `newest` from its storage, and makes it the covered file. `self.coverage`
+    /// gets the keys that now count as backed up, and `self.covered_file` gets the other findings.
     ///
     /// Does nothing if neither the file nor the root key has changed since the last call.
     pub(super) async fn update_coverage(
@@ -260,9 +272,11 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     ) {
         let path_and_size =
             newest.map(|(snapshots, file)| (snapshots.storage.path_of(&file.name), file.bytes));
-        let root_key = sole_root_key(&self.node.local_state());
-        let former_root_key = std::mem::replace(&mut self.covered_file.cluster_root_key, root_key);
-        if former_root_key == root_key && self.covered_file.path_and_size == path_and_size {
+        // This is `None` during a rotation, in which the cluster has several root keys.
+        let cluster_root_key = sole_root_key(&self.node.local_state());
+        let former_root_key =
+            std::mem::replace(&mut self.covered_file.cluster_root_key, cluster_root_key);
+        if former_root_key == cluster_root_key && self.covered_file.path_and_size == path_and_size {
             return;
         }
 
@@ -289,12 +303,14 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         };
         let LatestFile {
             keys,
-            encryption,
+            encryption: encryption_warning,
             root_key: file_root_key,
         } = inspection.unwrap_or_default();
 
-        // `root_key` is `None` during a rotation, in which no file counts as outdated.
-        self.covered_file.is_outdated = root_key.is_some() && file_root_key != root_key;
+        // A file is outdated if it needs a root key that has been replaced, and may be lost. No
+        // file is outdated during a rotation.
+        self.covered_file.is_outdated =
+            cluster_root_key.is_some() && file_root_key != cluster_root_key;
         self.covered_file.is_unusable = newest.is_some() && keys.is_none();
         let saved_keys = if self.covered_file.is_outdated {
             None
@@ -303,20 +319,19 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         };
         self.coverage.set_scheduled(saved_keys.unwrap_or_default());
 
-        if let Some(encryption) = &encryption
-            && self.covered_file.bucket_encryption.as_ref() != Some(encryption)
+        // Warn once if the bucket may encrypt the file with a key of this very cluster.
+        if let Some(warning) = &encryption_warning
+            && self.covered_file.bucket_encryption.as_ref() != Some(warning)
         {
-            tracing::warn!("{encryption}");
+            tracing::warn!("{warning}");
         }
-        self.covered_file.bucket_encryption = encryption;
+        self.covered_file.bucket_encryption = encryption_warning;
     }
 }
 
-/// Returns the Unix time of the newest verified regular file. Returns `None` if there is no such
-/// file, or if its time is in the future.
-fn latest_regular_time(files: &[SnapshotFile], now: i64) -> Option<i64> {
-    let regular = files
-        .iter()
-        .filter(|file| FileKind::of(file) == FileKind::Regular);
-    plausible_time(newest_verified(regular, now)?, now)
+/// Shows `unreadable` among the `files` as not verified, because this node has failed to read it.
+fn mark_as_unreadable(files: &mut [SnapshotFile], unreadable: &SnapshotFile) {
+    if let Some(file) = files.iter_mut().find(|file| **file == *unreadable) {
+        file.state = SnapshotState::NotReadBack;
+    }
 }

@@ -5,14 +5,13 @@
 //! `kes-CLUSTER-20261228T070000Z.snapshot`. An *early* file saves important changes between two
 //! regular files, and ends with `.early.snapshot`. Files with other names are never touched.
 //!
-//! Each new file is followed by a cleanup. All older early files have *expired*, and so have the
-//! regular files beyond the newest `keep`. Before an expired file is removed, it is compared with
-//! the cluster's state. If the file has keys that the cluster has lost, or can't be decrypted, it
-//! is marked as *kept*, and later cleanups skip it. The *previous* file, which was the newest
-//! verified one until now, is compared even if it has not expired.
+//! Each new file is read back, which makes it *verified*. A cleanup follows:
 //!
-//! A file is *verified* if it was read back after it was written. A kept file has the state
-//! `LostKeys` if it proves a loss, and `Unverified` if it can't be compared with the cluster.
+//! * All older early files *expire*, and so do the regular files beyond the newest `retain_count`.
+//! * Each expired file is compared with the cluster's state, and is removed if the cluster has lost
+//!   nothing that the file has.
+//! * Otherwise the file is marked as *kept*, and later cleanups skip it. The mark is `LostKeys` if
+//!   the file proves a loss, and `Unverified` if the comparison has failed or is inconclusive.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +24,8 @@ use keswick_keystore::bucket::ObjectEncryption;
 use keswick_state_machine::State;
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotFile, SnapshotState};
 
-use super::storage::{SnapshotStorage, StorageError, inspect_in_parts};
+use super::shortage::SpaceFor;
+use super::storage::{InspectError, SnapshotStorage, StorageError, inspect_in_parts};
 use crate::root_key::seals::{RecordSealer, SealError};
 use crate::snapshot::coverage::SavedKeys;
 use crate::snapshot::open::OpenSnapshotError;
@@ -96,8 +96,8 @@ impl FileKind {
 pub(super) struct ClusterSnapshots {
     pub(super) storage: Arc<dyn SnapshotStorage>,
     pub(super) cluster: ClusterId,
-    /// Number of verified regular files to keep.
-    pub(super) keep: usize,
+    /// Number of verified regular files that don't expire.
+    pub(super) retain_count: usize,
 }
 
 /// An older file that could not be checked or removed.
@@ -165,14 +165,50 @@ pub(super) fn newest_verified<'a>(
 /// An older file that the cleanup has to compare with the cluster's state.
 struct Review {
     file: SnapshotFile,
-    /// Whether the file was the newest verified one until now.
+    /// Whether this is the *previous* file: the newest verified one before the file that was just
+    /// written.
     is_previous: bool,
     /// Whether the file is to be removed, unless the comparison shows that it is still needed.
     is_expired: bool,
-    /// Whether a refused removal is reported as a failure. A bucket may protect recent files from
-    /// removal, so a refusal counts only for a regular file, and only if there are more than `keep`
-    /// regular files.
-    must_be_removable: bool,
+}
+
+/// What the cleanup does with a file after the comparison.
+enum Verdict {
+    Leave,
+    Remove,
+    /// Mark the file, so that it is never removed. `reason` is for the log.
+    Keep {
+        mark: SnapshotState,
+        reason: String,
+    },
+}
+
+impl Review {
+    /// Decides what to do with the file. `comparison` has what the cluster has lost since the file
+    /// was written, if anything.
+    fn verdict(&self, comparison: Result<Option<Loss>, OpenSnapshotError>) -> Verdict {
+        match comparison {
+            Ok(None) if self.is_expired => Verdict::Remove,
+            Ok(None) => Verdict::Leave,
+
+            // Only the previous file can prove a loss. The missing keys of an older file may have
+            // been deleted on purpose: after a restore, the cluster no longer knows the deletions
+            // from before the restored snapshot.
+            Ok(Some(loss)) if self.is_previous => keep_because_of(loss),
+            Ok(Some(_)) => keep_because_of(Loss::Undecided),
+
+            // The file can't be compared. That matters only when it would be removed.
+            Err(_) if !self.is_expired => Verdict::Leave,
+            Err(OpenSnapshotError::UnknownRootKey { key_id, .. }) => Verdict::Keep {
+                mark: SnapshotState::Unverified,
+                reason: format!("it needs the former root key {key_id}"),
+            },
+            Err(error) => Verdict::Keep {
+                mark: SnapshotState::Unverified,
+                reason: error.to_string(),
+            },
+        }
+    }
 }
 
 /// The operation of the storage that has failed during a [`Review`].
@@ -220,8 +256,8 @@ impl ClusterSnapshots {
         now: i64,
     ) -> Result<Option<CleanupFailure>, SnapshotFileError> {
         let mut older = self.list()?;
-        // A file holds only what `for_snapshot` keeps. The older files are compared with the full
-        // `state`.
+        // A file leaves out what a restore doesn't need, such as the feature level. The older files
+        // are compared with the full `state`.
         let saved = state.for_snapshot();
 
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
@@ -236,9 +272,12 @@ impl ClusterSnapshots {
             return Ok(None);
         }
 
-        // Ignore the result: if space is still missing, `storage.add` decides whether the file can
-        // be written.
-        self.make_space(saved.stored_size().bytes, &mut older, state, seals, now);
+        // Continue even if space is still missing. `storage.add` decides whether the file can be
+        // written.
+        let purpose = SpaceFor::NewFile {
+            bytes: saved.stored_size().bytes,
+        };
+        let _has_space = self.make_space(purpose, &mut older, state, seals, now);
 
         self.storage
             .add(&name, &saved, seals)
@@ -265,66 +304,53 @@ impl ClusterSnapshots {
     fn clean_up(
         &self,
         added_kind: FileKind,
-        mut older: Vec<SnapshotFile>,
+        older: Vec<SnapshotFile>,
         state: &State,
         seals: &RecordSealer,
         now: i64,
     ) -> Option<CleanupFailure> {
+        let reviews = self.select_for_review(added_kind, older, now);
+        let failures =
+            group_for_review(reviews).map(|group| self.review_group(group, state, seals));
+        failures.into_iter().flatten().next_back()
+    }
+
+    /// Returns the `older` files that must be compared with the cluster's state, newest first.
+    fn select_for_review(
+        &self,
+        added_kind: FileKind,
+        mut older: Vec<SnapshotFile>,
+        now: i64,
+    ) -> Vec<Review> {
         older.retain(|file| !file.state.is_kept());
         // Move the files from the future to the end, so that they count as the oldest ones.
         older.sort_by_key(|file| plausible_time(file, now).is_none());
-
-        let added_regular = usize::from(added_kind == FileKind::Regular);
-        let older_regular = older
+        let previous_index = older
             .iter()
-            .filter(|file| FileKind::of(file) == FileKind::Regular)
-            .count();
-        let exceeds_keep = older_regular + added_regular > self.keep;
+            .position(|file| file.state == SnapshotState::Verified);
 
         // Go from the newest file to the oldest, and count the verified regular files on the way.
-        let mut newer_regular = added_regular;
-        let mut has_seen_verified = false;
-        let mut previous_early = Vec::new();
-        let mut regular = Vec::new();
-        let mut other_early = Vec::new();
-        for file in older {
-            let is_verified = file.state == SnapshotState::Verified;
+        let mut newer_regular_files = usize::from(added_kind == FileKind::Regular);
+        let mut reviews = Vec::new();
+        for (index, file) in older.into_iter().enumerate() {
             let is_early = FileKind::of(&file) == FileKind::Early;
-            let review = Review {
-                file,
-                is_previous: is_verified && !has_seen_verified,
-                is_expired: is_early || newer_regular >= self.keep,
-                must_be_removable: exceeds_keep && !is_early,
-            };
-
-            has_seen_verified |= is_verified;
-            if is_verified && !is_early {
-                newer_regular += 1;
+            let is_expired = is_early || newer_regular_files >= self.retain_count;
+            if !is_early && file.state == SnapshotState::Verified {
+                newer_regular_files += 1;
             }
 
             // Compare the previous file even if it has not expired. The cluster still remembers
             // which keys were deleted since that file, so it can tell them from lost keys.
-            if !review.is_expired && !review.is_previous {
-                continue;
-            }
-
-            if !is_early {
-                regular.push(review);
-            } else if review.is_previous {
-                previous_early.push(review);
-            } else {
-                other_early.push(review);
+            let is_previous = previous_index == Some(index);
+            if is_expired || is_previous {
+                reviews.push(Review {
+                    file,
+                    is_previous,
+                    is_expired,
+                });
             }
         }
-
-        // The review of a group stops at the first refused removal, and a bucket may refuse to
-        // remove recent files. If all files were in one group, a recent early file would stop the
-        // review before it reached the older files. So review three groups, and take the other
-        // early files from the oldest to the newest.
-        other_early.reverse();
-        let failures = [previous_early, regular, other_early]
-            .map(|group| self.review_group(group, state, seals));
-        failures.into_iter().flatten().next_back()
+        reviews
     }
 
     /// Reviews each file of `group`, until the storage refuses a change. Returns the last failure,
@@ -344,8 +370,9 @@ impl ClusterSnapshots {
             if error.kind() == io::ErrorKind::NotFound {
                 continue;
             }
-            // The bucket may still protect this file, so end the review without a failure.
-            if step == FailedStep::Remove && !review.must_be_removable {
+            // An early file expires soon after it was written, when a bucket may still protect it
+            // from removal. That is no failure.
+            if step == FailedStep::Remove && FileKind::of(&review.file) == FileKind::Early {
                 break;
             }
 
@@ -377,53 +404,33 @@ impl ClusterSnapshots {
         seals: &RecordSealer,
     ) -> Result<(), (FailedStep, io::Error)> {
         let name = &review.file.name;
-        let find_loss = |old: &State, _: &_| loss_since(old, state, seals);
-        let losses = inspect_in_parts(&*self.storage, name, state, seals, find_loss)
-            .map_err(|error| (FailedStep::Read, error))?;
-
-        let (kept_state, reason) = match losses.and_then(most_serious_loss) {
-            // The cluster has lost nothing that the file has.
-            Ok(None) if review.is_expired => {
-                return self
-                    .storage
-                    .remove(name)
-                    .map_err(|error| (FailedStep::Remove, error));
-            }
-            Ok(None) => return Ok(()),
-
-            Ok(Some(loss)) => {
-                // Only the previous file can prove a loss. The missing keys of an older file may
-                // have been deleted on purpose: after a restore, the cluster no longer knows the
-                // deletions from before the restored snapshot.
-                let loss = if review.is_previous {
-                    loss
-                } else {
-                    Loss::Undecided
-                };
-                let (kept_state, reason) = reason_to_keep(loss);
-                (kept_state, reason.to_owned())
-            }
-
-            // The file can't be compared. That matters only when it would be removed.
-            Err(_) if !review.is_expired => return Ok(()),
-            Err(OpenSnapshotError::UnknownRootKey { key_id, .. }) => (
-                SnapshotState::Unverified,
-                format!("it needs the former root key {key_id}"),
-            ),
-            Err(error) => (SnapshotState::Unverified, error.to_string()),
+        let find_loss = |old: &State, _encryption: &_| loss_since(old, state, seals);
+        let comparison = match inspect_in_parts(&*self.storage, name, state, seals, find_loss) {
+            Ok(losses_by_part) => most_serious_loss(losses_by_part),
+            Err(InspectError::NotOpened(error)) => Err(error),
+            Err(InspectError::NotDelivered(error)) => return Err((FailedStep::Read, error)),
         };
 
-        let kept_name = self
-            .storage
-            .keep(name, kept_state)
-            .map_err(|error| (FailedStep::MarkAsKept, error))?;
-        let path = self.storage.path_of(&kept_name);
-        tracing::warn!(file = %path, "this snapshot is kept until you move it: {reason}");
-        Ok(())
+        match review.verdict(comparison) {
+            Verdict::Leave => Ok(()),
+            Verdict::Remove => self
+                .storage
+                .remove(name)
+                .map_err(|error| (FailedStep::Remove, error)),
+            Verdict::Keep { mark, reason } => {
+                let kept_name = self
+                    .storage
+                    .keep(name, mark)
+                    .map_err(|error| (FailedStep::MarkAsKept, error))?;
+                let path = self.storage.path_of(&kept_name);
+                tracing::warn!(file = %path, "this snapshot is kept until you move it: {reason}");
+                Ok(())
+            }
+        }
     }
 
-    /// Reads the latest file, which is called `name`. To save memory, it shares equal records with
-    /// the state `similar`.
+    /// Reads the latest file, which is called `name`. To save memory, the decoded file reuses the
+    /// equal records of `similar`, which is the node's own state.
     pub(super) fn inspect_latest(
         &self,
         name: &str,
@@ -433,11 +440,11 @@ impl ClusterSnapshots {
         let inspect = |part: &State, encryption: &ObjectEncryption| LatestFile {
             keys: Some(SavedKeys::of(part)),
             root_key: sole_root_key(part),
-            encryption: dependency_on(part, encryption.clone()),
+            encryption: encryption_warning(part, encryption.clone()),
         };
         let parts = inspect_in_parts(&*self.storage, name, similar, seals, inspect);
 
-        match parts.unwrap_or_else(|error| Err(OpenSnapshotError::Io(error))) {
+        match parts.map_err(InspectError::into_open_error) {
             // A large file may have been read in several parts. Merge their results.
             Ok(parts) => LatestFile {
                 root_key: parts.iter().find_map(|part| part.root_key),
@@ -477,20 +484,32 @@ impl ClusterSnapshots {
     }
 }
 
-/// Decides whether the key with which an object store has encrypted a file may belong to the
-/// cluster with `state`. Returns `None` if it doesn't. The result names the key only if the cluster
-/// is known to have it.
-fn dependency_on(state: &State, encryption: ObjectEncryption) -> Option<BucketEncryption> {
+/// Splits `reviews`, which are sorted newest first, into groups that are reviewed independently.
+///
+/// The review of a group stops at the first refused removal, and a bucket may refuse to remove
+/// recent files. In a single group, a recent early file would thus shield all older files.
+fn group_for_review(reviews: Vec<Review>) -> [Vec<Review>; 3] {
+    let (early, regular): (Vec<_>, Vec<_>) = reviews
+        .into_iter()
+        .partition(|review| FileKind::of(&review.file) == FileKind::Early);
+    let (previous_early, mut other_early): (Vec<_>, Vec<_>) =
+        early.into_iter().partition(|review| review.is_previous);
+    // Begin with the oldest early file, which is the least likely to be protected.
+    other_early.reverse();
+    [previous_early, regular, other_early]
+}
+
+/// Returns a warning if an object store may have encrypted a file with a key of the cluster with
+/// `state`. The warning names the key only if the cluster is known to have it.
+fn encryption_warning(state: &State, encryption: ObjectEncryption) -> Option<BucketEncryption> {
     let has_key = |name: &str| state.key(name).is_some() || state.alias_target(name).is_some();
     match encryption {
         ObjectEncryption::Independent => None,
         ObjectEncryption::Key(name) if has_key(&name) => Some(BucketEncryption { key: Some(name) }),
-        // `state` lacks the key. That rules the cluster out only if its keys are not in an external
-        // keystore, whose keys `state` doesn't list.
-        ObjectEncryption::Key(_) if !state.keys_elsewhere() => None,
-        ObjectEncryption::Key(_) | ObjectEncryption::UnknownKey => {
-            Some(BucketEncryption { key: None })
-        }
+        // `state` doesn't list the keys of an external keystore, so this may be one of them.
+        ObjectEncryption::Key(_) if state.keys_elsewhere() => Some(BucketEncryption { key: None }),
+        ObjectEncryption::Key(_) => None,
+        ObjectEncryption::UnknownKey => Some(BucketEncryption { key: None }),
     }
 }
 
@@ -503,11 +522,15 @@ fn most_serious_loss(
     Ok(losses.into_iter().flatten().min())
 }
 
-/// Returns the state in which a file is kept because of `loss`, and the reason for the log.
-fn reason_to_keep(loss: Loss) -> (SnapshotState, &'static str) {
-    match loss {
+/// Returns the verdict for a file that is kept because of `loss`.
+fn keep_because_of(loss: Loss) -> Verdict {
+    let (mark, reason) = match loss {
         Loss::Keys => (SnapshotState::LostKeys, LOST_KEYS_REASON),
         Loss::Settings => (SnapshotState::LostKeys, LOST_SETTINGS_REASON),
         Loss::Undecided => (SnapshotState::Unverified, FORGOTTEN_DELETIONS_REASON),
+    };
+    Verdict::Keep {
+        mark,
+        reason: reason.to_owned(),
     }
 }

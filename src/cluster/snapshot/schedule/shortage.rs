@@ -12,8 +12,14 @@ use super::retention::{ClusterSnapshots, newest_verified};
 use super::storage::inspect_in_parts;
 use crate::root_key::seals::RecordSealer;
 
-/// Size to pass to [`ClusterSnapshots::make_space`] if only the database needs space.
-pub(super) const NO_NEW_FILE: u64 = 0;
+/// What [`ClusterSnapshots::make_space`] frees space for.
+#[derive(Clone, Copy)]
+pub(super) enum SpaceFor {
+    /// Only the node's database.
+    Database,
+    /// The database, and a new file of this size.
+    NewFile { bytes: u64 },
+}
 
 /// A file, and the sorted fingerprints of the key versions in it. A fingerprint is a hash that
 /// identifies one version of one key.
@@ -32,25 +38,30 @@ impl InspectedFile {
 }
 
 impl ClusterSnapshots {
-    /// Removes the oldest of `files` until the disk has space for a new file of `new_file_bytes`,
-    /// and for the largest growth of the database that one operation on `state` can cause. Returns
-    /// whether the disk has that space. `files` are sorted newest first, and `now` is the Unix
-    /// time.
+    /// Removes the oldest of `files` until the disk has space for `purpose`. The database needs
+    /// space for the largest growth that one operation on `state` can cause. Returns whether the
+    /// disk has that space. `files` are sorted newest first, and `now` is the Unix time.
     ///
     /// A file is removed only if the next newer one has all of its keys and versions. So the newest
     /// file stays, and so does the last one from before a purge. A removed file is also removed
     /// from `files`.
     pub(super) fn make_space(
         &self,
-        new_file_bytes: u64,
+        purpose: SpaceFor,
         files: &mut Vec<SnapshotFile>,
         state: &State,
         seals: &RecordSealer,
         now: i64,
     ) -> bool {
+        let new_file_bytes = match purpose {
+            SpaceFor::Database => 0,
+            SpaceFor::NewFile { bytes } => bytes,
+        };
         let database_growth = largest_copy_bytes(state);
         let has_space = || self.storage.missing_bytes(new_file_bytes, database_growth) == 0;
 
+        // This need not be the first of `files`, because files with a time after `now` are passed
+        // over.
         let newest = newest_verified(&*files, now).cloned();
         let is_newest = |file: &SnapshotFile| Some(file) == newest.as_ref();
         let mut verified = files.clone();
@@ -62,13 +73,12 @@ impl ClusterSnapshots {
             .filter(|file| !is_newest(file))
             .map(|file| file.bytes)
             .sum();
-        let no_database_growth = 0;
-        if new_file_bytes != NO_NEW_FILE
+        let could_never_fit = new_file_bytes > 0
             && self
                 .storage
-                .missing_bytes(new_file_bytes, no_database_growth)
-                > removable_bytes
-        {
+                .missing_bytes(new_file_bytes, /* database_growth */ 0)
+                > removable_bytes;
+        if could_never_fit {
             return false;
         }
 
@@ -84,6 +94,7 @@ impl ClusterSnapshots {
             let newer = InspectedFile { file, versions };
 
             if let Some(older) = previous.take() {
+                // The newest file can be the older one here, if `newer` is from the future.
                 let is_redundant = !is_newest(&older.file) && newer.has_all_versions_of(&older);
                 if is_redundant && self.storage.remove(&older.file.name).is_ok() {
                     tracing::warn!(
@@ -100,19 +111,19 @@ impl ClusterSnapshots {
     }
 
     /// Returns the sorted fingerprints of all key versions in `file`, or `None` if it can't be
-    /// read. To save memory, it shares equal records with the state `similar`.
+    /// read. To save memory, the decoded file reuses the equal records of `live_state`.
     fn versions_in(
         &self,
         file: &SnapshotFile,
-        similar: &State,
+        live_state: &State,
         seals: &RecordSealer,
     ) -> Option<Vec<u64>> {
         // A large file is read in parts, with one result for each part.
         let inspect = |part: &State, _encryption: &_| fingerprints(part);
-        let download = inspect_in_parts(&*self.storage, &file.name, similar, seals, inspect);
-        let decrypted_parts = download.ok()?;
+        let versions_by_part =
+            inspect_in_parts(&*self.storage, &file.name, live_state, seals, inspect).ok()?;
 
-        let mut versions = decrypted_parts.ok()?.concat();
+        let mut versions = versions_by_part.concat();
         versions.sort_unstable();
         Some(versions)
     }
@@ -137,6 +148,8 @@ fn fingerprints(state: &State) -> Vec<u64> {
 /// The hash covers the key's ID and the version number. For a version after the first, it also
 /// covers the ID of the request that added the version.
 fn version_fingerprints(key: &WholeKey) -> impl Iterator<Item = u64> {
+    // The key's own record holds its first version, as a list with one element. `key.versions` has
+    // the records of the later versions.
     let first = key
         .record
         .versions
@@ -175,13 +188,13 @@ mod tests {
     use super::super::directory::SnapshotDirectory;
     use super::super::retention::FileKind;
     use super::*;
-    use crate::test_samples::{apply, cluster, seals};
+    use crate::test_samples::{apply, cluster, record_sealer};
 
     #[test]
     fn the_newest_file_and_the_last_copy_of_a_deleted_key_stay() {
         let [folder, data] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
         let (root_key_seed, key_count, key_bytes) = (1, 3, 100);
-        let seals = seals(&[root_key_seed]);
+        let seals = record_sealer(&[root_key_seed]);
         let mut state = cluster(&seals, key_count, key_bytes);
         let snapshots = ClusterSnapshots {
             storage: Arc::new(SnapshotDirectory {
@@ -190,7 +203,7 @@ mod tests {
                 node: 1,
             }),
             cluster: state.cluster_id().expect("an ID"),
-            keep: 10,
+            retain_count: 10,
         };
         let add = |state: &State, now| snapshots.add(FileKind::Regular, state, &seals, now);
         let files = || snapshots.list().expect("listed");
@@ -205,7 +218,7 @@ mod tests {
             }
             add(&state, now).expect("written");
         }
-        assert!(snapshots.make_space(NO_NEW_FILE, &mut files(), &state, &seals, 6));
+        assert!(snapshots.make_space(SpaceFor::Database, &mut files(), &state, &seals, 6));
 
         // A sparse file makes the database larger than any disk.
         let database = data.path().join(DATABASE_DIR);
@@ -218,7 +231,7 @@ mod tests {
         assert_eq!(times(), [5, 4, 3, 2, 1]);
 
         // To free space for the database, all redundant files are removed.
-        assert!(!snapshots.make_space(NO_NEW_FILE, &mut files(), &state, &seals, 6));
+        assert!(!snapshots.make_space(SpaceFor::Database, &mut files(), &state, &seals, 6));
         assert_eq!(times(), [5, 3]);
     }
 }

@@ -69,7 +69,8 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)>;
 
-    /// Marks the file `name` so that it is never removed. `mark` is `LostKeys` or `Unverified`.
+    /// Marks the file `name` so that it is never removed. `mark` gives the reason: `LostKeys` if
+    /// the file has keys that the cluster has lost, or `Unverified` if that can't be ruled out.
     /// Returns the name that the file has afterwards.
     fn keep(&self, name: &str, mark: SnapshotState) -> io::Result<String>;
 
@@ -84,33 +85,54 @@ pub(super) trait SnapshotStorage: Display + Send + Sync {
     }
 }
 
-/// What [`inspect_in_parts`] has found in each part of a file that the storage has delivered.
-pub(super) type PartResults<T> = Result<Vec<T>, OpenSnapshotError>;
+/// Why [`inspect_in_parts`] has failed.
+#[derive(Debug)]
+pub(super) enum InspectError {
+    /// The storage has not delivered the file.
+    NotDelivered(io::Error),
+    /// The delivered file can't be decrypted, or is invalid.
+    NotOpened(OpenSnapshotError),
+}
+
+impl InspectError {
+    /// Converts the error for a caller that treats both causes alike.
+    pub(super) fn into_open_error(self) -> OpenSnapshotError {
+        match self {
+            Self::NotDelivered(error) => OpenSnapshotError::Io(error),
+            Self::NotOpened(error) => error,
+        }
+    }
+}
 
 /// Reads the file `name`, and passes its content to `inspect`, together with the way in which an
 /// object store has encrypted it.
 ///
 /// A file that differs much from the `current` state, as all do after a root key rotation, would
-/// double the node's memory. Such a file is read several times, and inspected in parts.
+/// double the node's memory. Such a file is read several times, and inspected in parts. Returns the
+/// result of `inspect` for each part.
 pub(super) fn inspect_in_parts<T>(
     storage: &dyn SnapshotStorage,
     name: &str,
     current: &State,
     seals: &RecordSealer,
     inspect: impl Fn(&State, &ObjectEncryption) -> T,
-) -> io::Result<PartResults<T>> {
-    let read = |selection| {
-        let (content, encryption) = storage.open(name, current, selection, seals)?;
-        io::Result::Ok(content.map(|saved| inspect(&saved, &encryption)))
+) -> Result<Vec<T>, InspectError> {
+    let read = |selection: Selection| -> Result<T, InspectError> {
+        let (content, encryption) = storage
+            .open(name, current, selection, seals)
+            .map_err(InspectError::NotDelivered)?;
+        let saved = content.map_err(InspectError::NotOpened)?;
+        Ok(inspect(&saved, &encryption))
     };
 
     // Try to read the whole file, within the memory that one part of the state would need.
     let limit = UNSHARED_BYTES_MIN.max(current.peak_memory_bytes() / PARTS);
-    match read(Selection::AllWithin(limit))? {
-        Err(OpenSnapshotError::Image(ImageError::TooDifferent)) => {
+    match read(Selection::AllWithin(limit)) {
+        Ok(result) => Ok(vec![result]),
+        Err(InspectError::NotOpened(OpenSnapshotError::Image(ImageError::TooDifferent))) => {
             (0..PARTS).map(Selection::Part).map(read).collect()
         }
-        whole => Ok(whole.map(|result| vec![result])),
+        Err(error) => Err(error),
     }
 }
 
@@ -127,7 +149,7 @@ pub(super) fn check_read_back(content: FileContent, written: &State) -> Result<(
 mod tests {
     use super::*;
     use crate::snapshot::schedule::directory::SnapshotDirectory;
-    use crate::test_samples::{bootstrapped, cluster, seals};
+    use crate::test_samples::{bootstrapped, cluster, record_sealer};
 
     #[test]
     fn only_a_file_that_differs_much_from_the_state_is_read_in_parts() {
@@ -137,17 +159,15 @@ mod tests {
             data: folder.path().to_owned(),
             node: 1,
         };
-        let seals = seals(&[1]);
+        let seals = record_sealer(&[1]);
         // Together, these keys exceed `UNSHARED_BYTES_MIN`.
         let (key_count, key_bytes) = (400, 14_000);
         let saved = cluster(&seals, key_count, key_bytes).for_snapshot();
         directory.add("file", &saved, &seals).expect("written");
 
         let keys_by_part = |current: &State| {
-            let count = |part: &State, _: &_| part.counts().keys;
-            inspect_in_parts(&directory, "file", current, &seals, count)
-                .expect("readable")
-                .expect("valid")
+            let count = |part: &State, _encryption: &_| part.counts().keys;
+            inspect_in_parts(&directory, "file", current, &seals, count).expect("a valid file")
         };
         assert_eq!(keys_by_part(&saved), [400]);
 

@@ -151,7 +151,7 @@ impl Site {
 
     /// Creates a cluster that has never stored anything.
     fn unused(directories: usize) -> Self {
-        let seals = Arc::new(test_samples::seals(&[1]));
+        let seals = Arc::new(test_samples::record_sealer(&[1]));
         let world = World {
             now: 1_800_000_000,
             state: test_samples::bootstrapped(&seals),
@@ -534,12 +534,19 @@ async fn the_error_about_a_missing_directory_ends_when_the_directory_is_created(
 #[tokio::test]
 async fn a_cluster_gets_its_first_file_when_it_has_stored_something() {
     let mut site = Site::unused(SHARED_DIRECTORY);
+    // The nodes start their schedule during the first call. The second one lets it run for several
+    // intervals.
     site.advance(3 * INTERVAL).await;
     site.advance(3 * INTERVAL).await;
     assert_eq!(site.files("snapshot").len(), 0);
+
+    // An empty cluster needs no file, so the reported age of its backup stays 0 and raises no
+    // alert.
     let scheduler = site.nodes[0].as_ref().expect("a node");
     let overview = Option::clone(&scheduler.overview.load()).expect("an overview");
     assert_eq!(overview.age(site.world.borrow().now), 0);
+
+    // Even a key that is deleted again shows that the cluster is in use.
     site.create_key("deleted");
     let name = "deleted".to_owned();
     site.apply(Op::DeleteKey { name });
@@ -547,6 +554,7 @@ async fn a_cluster_gets_its_first_file_when_it_has_stored_something() {
     assert_eq!(site.files("snapshot").len(), 1);
 }
 
+/// The protection is the flag that keeps a key from being deleted.
 #[tokio::test]
 async fn a_file_with_a_protection_is_kept_only_if_the_cluster_has_lost_it() {
     for is_lost in [true, false] {
@@ -679,6 +687,7 @@ async fn a_bucket_that_may_depend_on_the_cluster_is_reported() {
 async fn a_listing_that_lacks_the_new_snapshot_is_a_failure() {
     let (mut site, bucket) = Site::with_bucket();
     bucket.content().lists_nothing = true;
+    // Run many checks within the pause after a failure. None of them may write another file.
     for _ in 0..20 {
         site.advance(5).await;
     }
@@ -720,17 +729,23 @@ async fn a_damaged_latest_file_does_not_count_and_is_followed_by_a_new_one() {
     let (mut site, bucket) = Site::with_bucket();
     site.advance(INTERVAL).await;
     let name = site.overview().await.files.remove(0).name;
+
+    // Damage the file by cutting off its last byte.
     bucket
         .content()
         .objects
         .get_mut(&name)
         .expect("an object")
         .pop();
+    // Hold back its replacement, to see how the damaged file is reported.
     bucket.content().failing = vec!["put".to_owned()];
     assert_eq!(site.states().await, [SnapshotState::NotReadBack]);
     assert_eq!(site.overview().await.latest, None);
+
+    // The nodes write a new file once the pause after their failed writes is over.
     bucket.content().failing.clear();
-    site.advance(600).await;
+    let retry_pause = i64::try_from(RETRY_PAUSE_MAX.as_secs()).expect("a short pause");
+    site.advance(2 * retry_pause).await;
     assert_ne!(site.overview().await.files[0].name, name);
 }
 
@@ -768,21 +783,22 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
             .max_by_key(|node| announced[*node].map(|status| status.latest))
             .expect("a node");
 
-        // Each step creates a key, except that step 1 rotates one. In step 2 the writes of that
-        // node fail, and in step 4 another node is stopped.
+        // Each step creates a key, except that one step rotates a key. Two steps also have a fault.
+        let (rotation_step, failed_write_step, stopped_node_step) = (1, 2, 4);
         for step in 0..6 {
-            let failing_writer = (step == 2).then_some(newest);
-            let stopped_node = (step == 4).then_some((newest + 1) % 3);
+            let failing_writer = (step == failed_write_step).then_some(newest);
+            let stopped_node = (step == stopped_node_step).then_some((newest + 1) % 3);
             site.fail_writes_of(failing_writer.as_slice());
             site.run_all_except(stopped_node);
-            match step {
-                1 => test_samples::rotate(
+            if step == rotation_step {
+                test_samples::rotate(
                     &site.seals,
                     &mut site.world.borrow_mut().state,
                     "first",
                     b"version 2",
-                ),
-                _ => site.create_key(&format!("key-{step}")),
+                );
+            } else {
+                site.create_key(&format!("key-{step}"));
             }
             advance_to_early_file(&mut site).await;
 
@@ -792,6 +808,7 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
                 saved.content_digest(),
                 site.world.borrow().state.content_digest()
             );
+            // Each early file replaces the one before it, so a directory has at most one.
             assert!(early.len() <= directories, "{early:?}");
             assert_eq!(regular, history);
         }
@@ -800,15 +817,18 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
         site.advance(INTERVAL - 7 * 60).await;
         let (early, regular) = early_and_regular(&site);
         assert_ne!(regular, history, "early files don't postpone a regular one");
+        // The new regular file has replaced the early file in its directory.
         assert!(early.len() < directories, "{early:?}");
     }
 }
 
+/// The pause is 20 times the time that the last file took to write, but at least 60 seconds.
 #[tokio::test]
 async fn the_pause_before_an_early_file_grows_with_the_cost_of_a_file() {
     for (write_seconds, pause) in [(0, 60), (30, 600)] {
         let mut site = Site::new(SHARED_DIRECTORY);
         site.advance(INTERVAL).await;
+        // Node 0 has the lowest ID, so it has written the first file, and writes the early ones.
         site.nodes[0].as_mut().expect("a node").write_duration = Duration::from_secs(write_seconds);
         site.create_key("new");
 

@@ -77,7 +77,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     /// Returns whether it is this node's turn to write a regular file, because no other candidate
     /// has waited longer. A candidate without a file (`None`) sorts first, so it has waited
     /// longest.
-    pub(super) fn is_first(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
+    pub(super) fn is_own_turn(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         others
             .iter()
             .filter(|(_, status)| status.is_candidate)

@@ -124,7 +124,7 @@ impl MigrationFixture {
         // A migration into the cluster starts with the keys in the external keystore.
         let keys_elsewhere = into_cluster;
         let random = Random::new(1);
-        let seals = Arc::new(test_samples::seals(&[1]));
+        let seals = Arc::new(test_samples::record_sealer(&[1]));
         let bootstrap_op = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
         let message_delay_max = Duration::ZERO;
         let cluster = Cluster::new(bootstrap_op, random.clone(), message_delay_max);
@@ -439,6 +439,8 @@ async fn an_unlisted_key_is_migrated_when_it_is_read() {
         .create(name("hidden"), value(b"hidden"))
         .await
         .expect("created");
+    // The keystore omits the key for 12 hours, but declares a listing lag of only one minute. The
+    // migration waits only for the declared lag, so it never sees the key in a listing.
     fixture
         .external
         .list_late("hidden", Duration::from_secs(12 * 3600));
@@ -636,7 +638,9 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
                 .expect("created");
         }
 
-        // A conflicting key keeps the migration from completing.
+        // Keep a migration out of the cluster in the step `Copying` with a conflicting key. In that
+        // step, a key that only the external target has is not known to be a copy, and can't be
+        // cleaned up. The cluster as a target holds only copies in every step.
         let obstacle = name("z");
         if !into_cluster {
             fixture
@@ -663,8 +667,10 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
         if !into_cluster {
             fixture.external.delete(obstacle).await.expect("deleted");
         }
+        // This is the check for consistency: a migration completes only if both keystores agree.
         fixture.until_complete().await;
 
+        // Check that some deletions were cancelled before they took effect, and some after.
         let [mut kept, mut gone] = [0, 0];
         for key in &names {
             match leader.get(name(key)).await {
@@ -710,6 +716,7 @@ async fn a_missing_version_is_read_from_the_current_key_location() {
     fixture.until_complete().await;
     until(|| step(fixture.follower_node()) == Some(MigrationStep::Complete)).await;
 
+    // The follower stops applying the log, and so misses the cut-over and the rotation.
     fixture.follower_node().set_lag(true);
     end_with_cut_over(fixture.leader_node()).await;
     until(|| key_location(fixture.leader_node()) == KeyLocation::InCluster).await;
@@ -797,7 +804,7 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
     let mut stores = nodes.each_ref().map(open);
     let mut clients: Vec<Vec<JoinHandle<()>>> = vec![Vec::new(), Vec::new(), Vec::new()];
     for number in 0..40 {
-        scenario.random.pause(Duration::from_secs(6)).await;
+        scenario.random.pause(EVENT_PAUSE_MAX).await;
         let index = usize::try_from(scenario.random.below(3)).expect("small");
         match scenario.random.below(10) {
             // Crash and restart the node.

@@ -114,14 +114,13 @@ pub(super) fn counterpart_of_key<'a>(
         None
     };
 
-    // Try the current key before the key with the same ID. A key that was migrated out of the
-    // cluster and back is current under a new ID, while its former ID may belong to a removed copy.
-    // An added key is never such a copy, so if the source's ID belongs to an added key, that key is
-    // the only candidate.
     let is_added_key = by_id.is_some_and(|entry| entry.owner().is_some());
     let candidates = if is_added_key {
+        // The cluster has attached the source to another key, so only the ID identifies it.
         [by_id, None]
     } else {
+        // Try the name first. A key that was migrated out of the cluster and back is current under
+        // a new ID, while its former ID may belong to a removed copy.
         [by_name, by_id]
     };
     for candidate in candidates.into_iter().flatten() {

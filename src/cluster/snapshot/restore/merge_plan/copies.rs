@@ -19,8 +19,10 @@ use crate::root_key::seals::SealError;
 
 impl Sides<'_> {
     /// Copies `source` with at most two versions: the first one and the active one. The active
-    /// version is the one that encrypts, or the highest version of a secret. Once the copy is
-    /// stored, the next round of the merge adds the other versions and the attributes.
+    /// version is the one that encrypts, or the highest version of a secret.
+    ///
+    /// These two make the key usable, and keep the copy small. The merge plans again after it has
+    /// stored the copy, and then adds the other versions and the attributes.
     pub(super) fn copy(&self, source: &Entry) -> Result<MergedKey, SealError> {
         let mut key = source.key.clone();
         let needed = [FIRST_VERSION, key.active_version()];
@@ -29,7 +31,6 @@ impl Sides<'_> {
             *material = self.reseal(number, material)?;
         }
 
-        // Snapshot files don't record when a key was last used.
         let WholeKey {
             record,
             mut versions,
@@ -38,7 +39,9 @@ impl Sides<'_> {
                     is_disabled,
                     schedule,
                 },
+            // Snapshot files don't record when a key was last used.
             last_uses: _,
+            // A later plan copies the attributes.
             attributes: _,
         } = key;
 
@@ -107,8 +110,8 @@ impl Sides<'_> {
     /// Packs the versions `numbers` of `source` into a new added key, as if the snapshot had one.
     /// Returns `None` if `numbers` is empty.
     ///
-    /// This is for versions whose numbers the cluster has given to other versions, because both
-    /// sides have rotated the key. As an added key, they can decrypt beside the cluster's versions.
+    /// For example, both sides have rotated the key, so each has a different version 2. The cluster
+    /// keeps its own, and the snapshot's version 2 decrypts as part of the added key.
     pub(super) fn versions_as_added_key(
         &self,
         source: &Entry,
@@ -121,10 +124,13 @@ impl Sides<'_> {
             return Ok(None);
         };
 
-        // Every key needs a first version, but the owner already has it. Give the added key an
-        // erased one, because a copy would keep decrypting after the owner's version is disabled.
+        // Every key needs a first version. Use an erased one: the owner already has the real one,
+        // and a duplicate would keep decrypting after the owner's is disabled.
+        //
+        // An erased first version consists of a placeholder in the key's own record, and a version
+        // record with the stage `Erased`.
         let record = &source.key.record;
-        let sealed = erased_first_version(self.seals, self.snapshot.state, self.name, record)?;
+        let placeholder = erased_first_version(self.seals, self.snapshot.state, self.name, record)?;
         let mut versions = source.key.versions.clone();
         versions.retain(|(number, _)| numbers.contains(number));
         versions.insert(0, (FIRST_VERSION, lowest.erased()));
@@ -135,7 +141,7 @@ impl Sides<'_> {
                 request_id: lowest.request_id,
                 versions: vec![SealedVersion {
                     version: FIRST_VERSION,
-                    sealed,
+                    sealed: placeholder,
                 }],
                 created_at: lowest.created_at,
                 kind: record.kind.clone(),

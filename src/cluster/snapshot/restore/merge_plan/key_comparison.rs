@@ -20,13 +20,14 @@ pub(super) fn is_same_key(
         return Ok(true);
     }
 
-    // The first versions of one key can still differ. An erased version has lost its material, and
-    // two imports of a key from Vault, which may be a signing key, can name different creators.
-    let may_differ = source.is_first_version_erased()
-        || counterpart.is_first_version_erased()
-        || source.key.record.is_imported()
-        || source.key.record.signing_type().is_some();
-    if !may_differ {
+    // The compared bytes also include the name of the key's creator. They can differ for one and
+    // the same key in two cases. First, an erased version has lost its material.
+    let is_erased = source.is_first_version_erased() || counterpart.is_first_version_erased();
+    // Second, two imports from Vault can name different creators. Only encryption keys are marked
+    // as imported, so any signing key may be an import.
+    let record = &source.key.record;
+    let may_be_imported = record.is_imported() || record.signing_type().is_some();
+    if !is_erased && !may_be_imported {
         return Ok(false);
     }
 

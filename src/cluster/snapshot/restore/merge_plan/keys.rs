@@ -1,15 +1,17 @@
 //! Plans the merge of a key, with one action for each of its [`Case`]s.
 //!
-//! A *source* is a key or secret in the snapshot, and its *counterpart* is the one in the cluster
-//! that it is compared with. *Material* is the confidential bytes of a version.
+//! A *source* is a key in the snapshot, and its *counterpart* is the key in the cluster that it is
+//! compared with. The merge plans again after it has committed a plan, so the next plan can finish
+//! what this one leaves out.
 //!
 //! A *removed* key is deleted, but can be restored until it is *purged*. If a newer key has taken
-//! its name, an operator can *add* the removed key to that key, its *owner*, so that old
-//! ciphertexts still decrypt. `VersionStage::Added` is unrelated: it marks a new version that
-//! doesn't encrypt yet.
+//! its name, an operator can make the removed key a *part* of that key, its *owner*, so that old
+//! ciphertexts still decrypt. Other modules call a part an "added key".
 //!
-//! A key is *in use* if it is the current key of its name, or added to that key. The merge plans
-//! again after it has committed a plan, so the *next plan* can finish what this one leaves out.
+//! Besides its steps, a plan records what the cluster lacks or has deleted. From that, callers
+//! decide whether the snapshot is still needed. A gap matters more for a key in use than for a
+//! removed one, so each finding comes with a [`Usage`]. A key is in use if it is the current key of
+//! its name, or a part of that key.
 
 use std::collections::BTreeSet;
 
@@ -43,10 +45,19 @@ struct Planner<'a> {
     plan: Plan,
 }
 
+/// The attributes of a source, checked against the cluster.
+struct CheckedAttributes {
+    /// The attributes without the aliases that the cluster already uses.
+    attributes: KeyAttributes,
+    has_taken_alias: bool,
+    /// Whether the cluster has space for `attributes`.
+    fits: bool,
+}
+
 impl Planner<'_> {
     /// Adds the steps and conflicts for `source` to the plan, according to its `case`.
     fn merge(&mut self, source: &Entry, case: Case<'_>) -> Result<(), SealError> {
-        let usage = self.sides.snapshot.usage(source);
+        let source_usage = self.sides.snapshot.usage(source);
         match case {
             Case::InUse(counterpart) | Case::RemovedOnBothSides(counterpart) => {
                 self.merge_into_counterpart(source, counterpart)?;
@@ -62,49 +73,54 @@ impl Planner<'_> {
                 self.plan.report(MergeConflict::NotAdded);
             }
             // The cluster's key with this ID or name has other material.
-            Case::Conflicting => self.plan.leave_out_material(MergeConflict::OtherKey, usage),
+            Case::Conflicting => self
+                .plan
+                .leave_out_material(MergeConflict::OtherKey, source_usage),
             // A merge never brings a purged key back. That is a conflict only if a newer key has
             // its name.
             Case::PurgedAndReplaced => self.plan.report(MergeConflict::PurgedKey),
-            Case::Purged => self.plan.found_deletion_in_cluster |= usage == Usage::InUse,
-            Case::Missing => self.create(source, usage)?,
+            Case::Purged => self.plan.found_deletion_in_cluster |= source_usage == Usage::InUse,
+            Case::Missing => self.create(source, source_usage)?,
             // The name already has as many removed keys as are allowed.
-            Case::NoCapacity => self.plan.leave_out_material(MergeConflict::TooMany, usage),
+            Case::NoCapacity => self
+                .plan
+                .leave_out_material(MergeConflict::TooMany, source_usage),
         }
 
         Ok(())
     }
 
-    /// Creates `source` together with its added keys.
-    fn create(&mut self, source: &Entry, usage: Usage) -> Result<(), SealError> {
+    /// Creates `source` together with its parts.
+    fn create(&mut self, source: &Entry, source_usage: Usage) -> Result<(), SealError> {
         let sides = self.sides;
-        self.report_attributes_of_new_key(source, usage);
+        self.report_attributes_of_new_key(source, source_usage);
 
-        let added = sides.snapshot.added_to(source.id()).collect::<Vec<_>>();
+        let parts = sides.snapshot.added_to(source.id()).collect::<Vec<_>>();
         let mut keys = vec![sides.copy(source)?];
-        keys.extend(self.merge_added(&added, source.id(), usage)?);
+        keys.extend(self.merge_parts(&parts, source.id(), source_usage)?);
 
-        self.store(keys, usage);
+        self.store(keys, source_usage);
         Ok(())
     }
 
-    /// Gives `counterpart` the attributes, versions and added keys that only `source` has.
+    /// Gives `counterpart` the attributes, versions and parts that only `source` has.
     ///
-    /// If both have different versions under one number, the counterpart keeps its own. Those of
-    /// the source become one more added key, so that they decrypt too.
+    /// Versions have *diverged* if the two keys have different material under one number. The
+    /// counterpart keeps its own. The source's diverged versions become one more part, so that they
+    /// decrypt too.
     fn merge_into_counterpart(
         &mut self,
         source: &Entry,
         counterpart: &Entry,
     ) -> Result<(), SealError> {
         let sides = self.sides;
-        let usage = sides.cluster.usage(counterpart);
+        let counterpart_usage = sides.cluster.usage(counterpart);
 
         let diverged = diverged_versions(sides, source, counterpart)?;
-        // Diverged versions have the same number but different material. As an added key, those of
-        // a signing key can verify but not sign, which the operator must know.
+        // A part never signs, so the source's diverged versions will only verify signatures. The
+        // operator must know that.
         let is_signing_key = source.key.record.signing_type().is_some();
-        if !diverged.is_empty() && is_signing_key && usage == Usage::InUse {
+        if !diverged.is_empty() && is_signing_key && counterpart_usage == Usage::InUse {
             self.plan.report(MergeConflict::OtherSigningVersion);
         }
 
@@ -113,52 +129,58 @@ impl Planner<'_> {
             .key
             .versions
             .retain(|(number, _)| !diverged.contains(number));
-        self.merge_attributes_and_versions(&without_diverged, counterpart, usage)?;
+        self.merge_attributes_and_versions(&without_diverged, counterpart, counterpart_usage)?;
 
-        let diverged_key = sides.versions_as_added_key(source, &diverged)?;
-        let added = sides
-            .snapshot
-            .added_to(source.id())
-            .chain(&diverged_key)
-            .collect::<Vec<_>>();
-        let missing = self.merge_added(&added, counterpart.owner_or_id(), usage)?;
-        self.store(missing, usage);
+        let diverged_part = sides.versions_as_added_key(source, &diverged)?;
+        let mut parts = sides.snapshot.added_to(source.id()).collect::<Vec<_>>();
+        if let Some(part) = &diverged_part {
+            parts.push(part);
+        }
+
+        // Parts can't be nested. If the counterpart is itself a part, they go to its owner.
+        let owner = counterpart.owner_or_id();
+        let missing = self.merge_parts(&parts, owner, counterpart_usage)?;
+        self.store(missing, counterpart_usage);
         Ok(())
     }
 
-    /// Merges the added keys `sources` into the cluster's key `owner`, which has `usage`. Returns
+    /// Merges the parts `sources` into the cluster's key `owner`, which has `owner_usage`. Returns
     /// copies of the missing ones, which the caller must store.
-    fn merge_added(
+    fn merge_parts(
         &mut self,
         sources: &[&Entry],
         owner: RequestId,
-        usage: Usage,
+        owner_usage: Usage,
     ) -> Result<Vec<MergedKey>, SealError> {
         let mut missing = Vec::new();
         for (source, case) in added_cases(self.sides, sources.iter().copied(), owner)? {
             match case {
                 AddedCase::Attached(counterpart) => {
-                    self.merge_attributes_and_versions(source, counterpart, usage)?;
+                    self.merge_attributes_and_versions(source, counterpart, owner_usage)?;
                 }
                 // The counterpart is not part of `owner`, so it counts as removed even if `owner`
                 // is in use.
                 AddedCase::Detached(counterpart) => {
                     self.merge_attributes_and_versions(source, counterpart, Usage::Removed)?;
-                    self.report_detached(usage);
+                    self.report_detached(owner_usage);
                 }
                 AddedCase::Conflicting { is_attached } => {
-                    self.plan.leave_out_material(MergeConflict::OtherKey, usage);
+                    self.plan
+                        .leave_out_material(MergeConflict::OtherKey, owner_usage);
                     if !is_attached {
-                        self.report_detached(usage);
+                        self.report_detached(owner_usage);
                     }
                 }
-                AddedCase::Purged => self.plan.found_deletion_in_cluster |= usage == Usage::InUse,
+                AddedCase::Purged => {
+                    self.plan.found_deletion_in_cluster |= owner_usage == Usage::InUse;
+                }
                 AddedCase::Missing => {
-                    self.report_attributes_of_new_key(source, usage);
+                    self.report_attributes_of_new_key(source, owner_usage);
                     missing.push(self.sides.copy_as_added(source, owner)?);
                 }
                 AddedCase::NoCapacity => {
-                    self.plan.leave_out_material(MergeConflict::TooMany, usage);
+                    self.plan
+                        .leave_out_material(MergeConflict::TooMany, owner_usage);
                 }
             }
         }
@@ -170,7 +192,7 @@ impl Planner<'_> {
     /// snapshot. The conflict asks the operator to add it. Does nothing unless the owner is in use.
     fn report_detached(&mut self, owner_usage: Usage) {
         if owner_usage == Usage::InUse {
-            // The link between an added key and its owner counts as a setting.
+            // The link between a part and its owner counts as a setting.
             self.plan.cluster_lacks_settings = true;
             self.plan.report(MergeConflict::NotAdded);
         }
@@ -185,9 +207,10 @@ impl Planner<'_> {
         {
             let id = record.request_id;
             self.plan
-                .add_material_with_request_id(Op::CreateKey { name, record }, id, usage);
+                .store_material_with_request_id(Op::CreateKey { name, record }, id, usage);
         } else if !keys.is_empty() {
-            self.plan.add_material(Op::MergeKeys { name, keys }, usage);
+            self.plan
+                .store_material(Op::MergeKeys { name, keys }, usage);
         }
     }
 
@@ -217,10 +240,48 @@ impl Planner<'_> {
         self.sides.cluster.state.awaits_merge()
     }
 
-    /// Copies the attributes if `counterpart` never had any, and the versions that it lacks. Also
-    /// activates a version that only decrypts in the cluster but encrypts in the snapshot, and
-    /// notes in the plan if the cluster has removed a version of `source`.
+    /// Gives `counterpart` the attributes and versions that it lacks, and notes in the plan if it
+    /// has removed a version that `source` still has.
     fn merge_attributes_and_versions(
+        &mut self,
+        source: &Entry,
+        counterpart: &Entry,
+        usage: Usage,
+    ) -> Result<(), SealError> {
+        self.merge_attributes(source, counterpart, usage);
+        if usage == Usage::InUse && has_removed_version(counterpart, source) {
+            self.plan.found_deletion_in_cluster = true;
+        }
+        self.merge_versions(source, counterpart, usage)
+    }
+
+    /// Copies the attributes of `source` if `counterpart` never had any.
+    fn merge_attributes(&mut self, source: &Entry, counterpart: &Entry, usage: Usage) {
+        if counterpart.key.attributes.is_some() {
+            return;
+        }
+        let key = counterpart.id();
+        let Some(checked) = self.check_attributes(source, key) else {
+            return;
+        };
+
+        self.report_attributes(&checked, usage);
+        if checked.fits {
+            let op = Op::MergeAttributes {
+                name: self.sides.name.to_owned(),
+                key,
+                attributes: checked.attributes,
+            };
+            self.plan.change_settings(op, usage);
+        }
+    }
+
+    /// Copies the versions that `counterpart` lacks, and activates those that an earlier plan has
+    /// copied.
+    ///
+    /// A new version first has the stage `Added`, in which it only decrypts. Its activation changes
+    /// the stage to `Used`, in which it can encrypt too.
+    fn merge_versions(
         &mut self,
         source: &Entry,
         counterpart: &Entry,
@@ -228,25 +289,9 @@ impl Planner<'_> {
     ) -> Result<(), SealError> {
         let name = self.sides.name;
         let key = counterpart.id();
-        if counterpart.key.attributes.is_none()
-            && let Some(attributes) = self.select_attributes(source, key, usage)
-        {
-            let name = name.to_owned();
-            let op = Op::MergeAttributes {
-                name,
-                key,
-                attributes,
-            };
-            self.plan.change_settings(op, usage);
-        }
-
-        if usage == Usage::InUse && has_removed_version(counterpart, source) {
-            self.plan.found_deletion_in_cluster = true;
-        }
-
         for (number, version) in source.later_versions() {
             let Some(cluster_version) = counterpart.key.version(number) else {
-                self.add_version(counterpart, number, version, usage)?;
+                self.copy_missing_version(counterpart, number, version, usage)?;
                 continue;
             };
 
@@ -262,7 +307,7 @@ impl Planner<'_> {
     }
 
     /// Adds the step that gives `counterpart` the snapshot's version `number`.
-    fn add_version(
+    fn copy_missing_version(
         &mut self,
         counterpart: &Entry,
         number: u32,
@@ -280,7 +325,7 @@ impl Planner<'_> {
 
         let name = self.sides.name.to_owned();
         let key = counterpart.id();
-        if self.accepts_add_version(counterpart, number) {
+        if self.can_append_version(counterpart, number) {
             let op = Op::AddVersion {
                 name,
                 key,
@@ -288,7 +333,7 @@ impl Planner<'_> {
                 record,
             };
             self.plan
-                .add_material_with_request_id(op, version.request_id, usage);
+                .store_material_with_request_id(op, version.request_id, usage);
         } else {
             let op = Op::MergeVersion {
                 name,
@@ -296,17 +341,19 @@ impl Planner<'_> {
                 number,
                 record,
             };
-            self.plan.add_material(op, usage);
+            self.plan.store_material(op, usage);
         }
         Ok(())
     }
 
-    /// Returns whether `AddVersion`, which needs a lower feature level than `MergeVersion`, can add
-    /// the version `number`. It can only append a version to the current key.
-    fn accepts_add_version(&self, counterpart: &Entry, number: u32) -> bool {
+    /// Returns whether the version `number` comes after all versions of the current key. The
+    /// operation `AddVersion` can then store it. That is preferred, because `MergeVersion` needs a
+    /// higher *feature level*, which a cluster reaches only when all members run a newer release.
+    fn can_append_version(&self, counterpart: &Entry, number: u32) -> bool {
         let cluster = self.sides.cluster.state;
         let is_above_existing_versions = if cluster.level() >= REMOVED_KEY_RULES_LEVEL {
-            // From this level on, the versions of the added keys count too.
+            // From this level on, the versions of the key's parts count too. `None` means that the
+            // name has no current key.
             cluster
                 .next_version(self.sides.name)
                 .is_none_or(|next| number >= next)
@@ -323,41 +370,43 @@ impl Planner<'_> {
     /// Reports the conflicts that the attributes of `source` will have. Only the next plan copies
     /// the attributes, once the key exists.
     fn report_attributes_of_new_key(&mut self, source: &Entry, usage: Usage) {
-        self.select_attributes(source, source.id(), usage);
+        if let Some(checked) = self.check_attributes(source, source.id()) {
+            self.report_attributes(&checked, usage);
+        }
     }
 
-    /// Returns the attributes of `source` that the cluster's `key` can get, which excludes aliases
-    /// that are taken. Returns `None` if the source has no attributes, or the cluster has no space
-    /// for them.
-    ///
-    /// Adds a conflict to the plan for what is left out. If the key is in use, also notes in the
-    /// plan that the snapshot has settings that the cluster lacks.
-    fn select_attributes(
-        &mut self,
-        source: &Entry,
-        key: RequestId,
-        usage: Usage,
-    ) -> Option<KeyAttributes> {
+    /// Checks which attributes of `source` the cluster's `key` can get. Returns `None` if the
+    /// source has no attributes.
+    fn check_attributes(&self, source: &Entry, key: RequestId) -> Option<CheckedAttributes> {
         let mut attributes = source.key.attributes.clone()?;
-        self.plan.cluster_lacks_settings |= usage == Usage::InUse;
 
         let alias_count = attributes.aliases.len();
         attributes
             .aliases
             .retain(|alias| !self.is_alias_taken(alias));
-        if attributes.aliases.len() < alias_count {
-            self.plan.report(MergeConflict::AliasTaken);
-        }
+        let has_taken_alias = attributes.aliases.len() < alias_count;
 
         let cluster = self.sides.cluster.state;
-        if cluster
+        let fits = cluster
             .check_attribute_limits(self.sides.name, key, &attributes)
-            .is_err()
-        {
-            self.plan.report(MergeConflict::TooManyAttributes);
-            return None;
+            .is_ok();
+        Some(CheckedAttributes {
+            attributes,
+            has_taken_alias,
+            fits,
+        })
+    }
+
+    /// Notes in the plan that the cluster lacks the `checked` attributes, and reports a conflict
+    /// for those that it can't get.
+    fn report_attributes(&mut self, checked: &CheckedAttributes, usage: Usage) {
+        self.plan.cluster_lacks_settings |= usage == Usage::InUse;
+        if checked.has_taken_alias {
+            self.plan.report(MergeConflict::AliasTaken);
         }
-        Some(attributes)
+        if !checked.fits {
+            self.plan.report(MergeConflict::TooManyAttributes);
+        }
     }
 
     /// Returns whether the cluster already uses `alias`, as an alias or as the name of a key.
@@ -394,20 +443,23 @@ fn is_first_version_enabled(key: &MergedKey) -> bool {
 /// Returns whether `counterpart` has removed or erased a version whose material `source` has. The
 /// snapshot may then have the last copy of that version.
 fn has_removed_version(counterpart: &Entry, source: &Entry) -> bool {
-    counterpart.key.versions.iter().any(|(number, version)| {
-        // The first version has no record while it is enabled.
-        let stage_in_source = match source.key.version(*number) {
-            Some(version) => version.stage,
+    counterpart.key.versions.iter().any(|(number, in_cluster)| {
+        let cluster_stage = in_cluster.stage;
+        let snapshot_stage = match source.key.version(*number) {
+            Some(in_snapshot) => in_snapshot.stage,
+            // The first version has no record while it is enabled.
             None if *number == FIRST_VERSION => VersionStage::Used,
             None => return false,
         };
 
-        match stage_in_source {
+        // A version is first removed and then erased. Check whether the cluster has gone further
+        // than the snapshot.
+        match snapshot_stage {
             VersionStage::Erased => false,
-            VersionStage::Removed { .. } => version.stage == VersionStage::Erased,
+            VersionStage::Removed { .. } => cluster_stage == VersionStage::Erased,
             VersionStage::Added | VersionStage::Used | VersionStage::Disabled => {
                 matches!(
-                    version.stage,
+                    cluster_stage,
                     VersionStage::Removed { .. } | VersionStage::Erased
                 )
             }

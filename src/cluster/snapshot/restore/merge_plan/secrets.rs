@@ -1,11 +1,13 @@
 //! Plans the merge of a KV secret.
 //!
 //! A *source* is a secret in the snapshot, and its *counterpart* is the secret in the cluster that
-//! it is compared with. *Material* is the values of a secret's versions, and the *usage* says
-//! whether the secret is current or removed.
+//! it is compared with. *Material* is the values of a secret's versions.
 //!
-//! A path has at most one *current* secret, and may also have removed ones. Secrets are stored like
-//! keys, so the operations and fields here are named after keys.
+//! A path has at most one *current* secret, and may also have *removed* ones, which can be restored
+//! until they are *purged*. A single version is *readable* until a client deletes it. It is
+//! *erased* once its value is gone for good.
+//!
+//! Secrets are stored like keys, so the operations and fields here are named after keys.
 //!
 //! Unlike a key, a secret has no attributes, and can't include another secret. Clients read its
 //! versions by their numbers, so two values under one number are a conflict, and nothing of that
@@ -25,11 +27,16 @@ use crate::root_key::seals::SealError;
 pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
     let mut plan = Plan::default();
     for (source, case) in cases(sides, counterpart_of_secret)? {
+        // The plan records material that only the snapshot has, so that callers know whether the
+        // snapshot is still needed. `usage` says whether that concerns a current or a removed
+        // secret.
         let usage = sides.snapshot.usage(source);
         match case {
+            // The cluster has the source as its current secret, or both sides have removed it.
             Case::InUse(counterpart) | Case::RemovedOnBothSides(counterpart) => {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
             }
+            // Only the cluster has removed the source. It stays removed.
             Case::RemovedInCluster(counterpart) => {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
                 plan.found_deletion_in_cluster = true;
@@ -39,16 +46,19 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
                 plan.report(MergeConflict::OtherSecret);
             }
-            // Unlike `report`, `leave_out_material` also notes that only the snapshot has the
-            // source's values.
+            // The cluster's secret with this ID or path has other values.
             Case::Conflicting => plan.leave_out_material(MergeConflict::OtherSecret, usage),
+            // The cluster has purged the source, and a newer secret has its path.
             Case::PurgedAndReplaced => plan.report(MergeConflict::OtherSecret),
+            // The cluster has purged the source. A merge never brings it back.
             Case::Purged => plan.found_deletion_in_cluster |= source.is_current(),
+            // The cluster has never had the source.
             Case::Missing => {
                 let name = sides.name.to_owned();
                 let keys = vec![sides.copy(source)?];
-                plan.add_material(Op::MergeKeys { name, keys }, usage);
+                plan.store_material(Op::MergeKeys { name, keys }, usage);
             }
+            // The path already has as many removed secrets as are allowed.
             Case::NoCapacity => plan.leave_out_material(MergeConflict::TooMany, usage),
         }
     }
@@ -64,7 +74,8 @@ fn merge_into_counterpart(
     counterpart: &Entry,
     plan: &mut Plan,
 ) -> Result<(), SealError> {
-    plan.found_deletion_in_cluster |= source.is_current() && hides_version(counterpart, source);
+    plan.found_deletion_in_cluster |=
+        source.is_current() && has_deleted_version(counterpart, source);
 
     // Add the highest version first, so that no client takes another one for the latest.
     for (number, version) in source.later_versions().rev() {
@@ -75,7 +86,7 @@ fn merge_into_counterpart(
                 number,
                 record: sides.copy_version(number, version)?,
             };
-            plan.add_material(op, sides.cluster.usage(counterpart));
+            plan.store_material(op, sides.cluster.usage(counterpart));
         }
     }
     Ok(())
@@ -105,44 +116,63 @@ fn is_same_secret(
     source: &Entry,
     counterpart: &Entry,
 ) -> Result<bool, SealError> {
-    // Two secrets with different IDs can be separate imports of one secret from Vault. If a version
-    // is readable only in the snapshot, the cluster's import may never have had its value. Report
-    // that as a conflict, not as a deletion.
+    // Two secrets with different IDs can be separate imports of one secret from Vault. A version
+    // that Vault had already deleted is imported without its value. So if only the snapshot can
+    // read a version, the cluster may never have had that value. Treat the secrets as different, so
+    // that the operator gets a conflict.
     let has_same_id = source.id() == counterpart.id();
-    if !has_same_id && hides_version(counterpart, source) {
+    if !has_same_id && has_deleted_version(counterpart, source) {
         return Ok(false);
     }
 
-    // An erased first version has lost its value, but keeps its origin, which identifies the write
-    // that created it.
-    let [first, other_first] = sides.open_first_versions(source, counterpart)?;
-    let has_same_origin =
-        decode_both(&first, &other_first).is_some_and(|(left, right)| left.origin == right.origin);
-    let is_erased = source.is_first_version_erased() || counterpart.is_first_version_erased();
-    let is_first_same = first == other_first || (is_erased && (has_same_id || has_same_origin));
-    if !is_first_same {
+    if !is_first_version_same(sides, source, counterpart)? {
         return Ok(false);
     }
-
     for (number, version) in source.later_versions() {
-        let is_same = match counterpart.key.version(number) {
-            None => true,
-            // An erased version has no ciphertext, so compare the requests that created the two.
-            Some(other) if other.sealed.is_empty() || version.sealed.is_empty() => {
-                other.request_id == version.request_id
-            }
-            Some(other) => {
-                let [value, other_value] =
-                    sides.open_both(number, &version.sealed, &other.sealed)?;
-                decode_both(&value, &other_value)
-                    .is_some_and(|(left, right)| left.json == right.json)
-            }
-        };
-        if !is_same {
+        if let Some(other) = counterpart.key.version(number)
+            && !is_later_version_same(sides, number, version, other)?
+        {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Returns whether two secrets have the same first version.
+fn is_first_version_same(
+    sides: &Sides<'_>,
+    source: &Entry,
+    counterpart: &Entry,
+) -> Result<bool, SealError> {
+    let [first, other_first] = sides.open_first_versions(source, counterpart)?;
+    if first == other_first {
+        return Ok(true);
+    }
+
+    // Erasing a first version leaves a placeholder without the value. The placeholder keeps the
+    // *origin*, which identifies the write that created the secret.
+    let is_erased = source.is_first_version_erased() || counterpart.is_first_version_erased();
+    let has_same_origin =
+        decode_both(&first, &other_first).is_some_and(|(left, right)| left.origin == right.origin);
+    Ok(is_erased && (source.id() == counterpart.id() || has_same_origin))
+}
+
+/// Returns whether both sides have the same version `number`, which is not the first one.
+fn is_later_version_same(
+    sides: &Sides<'_>,
+    number: u32,
+    in_snapshot: &VersionRecord,
+    in_cluster: &VersionRecord,
+) -> Result<bool, SealError> {
+    // Erasing a later version leaves no placeholder, so compare the requests that created the two.
+    if in_snapshot.sealed.is_empty() || in_cluster.sealed.is_empty() {
+        return Ok(in_snapshot.request_id == in_cluster.request_id);
+    }
+
+    let [value, other_value] = sides.open_both(number, &in_snapshot.sealed, &in_cluster.sealed)?;
+    let has_same_json =
+        decode_both(&value, &other_value).is_some_and(|(left, right)| left.json == right.json);
+    Ok(has_same_json)
 }
 
 fn decode_both<'a>(
@@ -152,15 +182,17 @@ fn decode_both<'a>(
     SecretValue::decode(left.expose()).zip(SecretValue::decode(right.expose()))
 }
 
-/// Returns whether `counterpart` has deleted or destroyed a version that is readable in `source`.
-fn hides_version(counterpart: &Entry, source: &Entry) -> bool {
+/// Returns whether `counterpart` has deleted a version that is readable in `source`. The version
+/// may or may not be erased.
+fn has_deleted_version(counterpart: &Entry, source: &Entry) -> bool {
+    // All other stages are steps of a deletion.
     let is_readable =
         |version: &VersionRecord| matches!(version.stage, VersionStage::Added | VersionStage::Used);
 
     counterpart.key.versions.iter().any(|(number, version)| {
         let is_readable_in_source = match source.key.version(*number) {
             Some(source_version) => is_readable(source_version),
-            // The first version has no record while it is readable.
+            // The list of versions includes the first one only after it was deleted.
             None => *number == FIRST_VERSION,
         };
         is_readable_in_source && !is_readable(version)

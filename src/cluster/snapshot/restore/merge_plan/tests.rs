@@ -51,14 +51,14 @@ struct DecryptedKey {
 }
 
 fn seals() -> RecordSealer {
-    test_samples::seals(&[2, 1])
+    test_samples::record_sealer(&[2, 1])
 }
 
 impl TestCluster {
     /// Returns an empty cluster with the root key `root`, which also makes its request IDs unique.
     fn new(root: u8, level: Level) -> Self {
         let mut site = Self {
-            state: test_samples::bootstrapped(&test_samples::seals(&[root])),
+            state: test_samples::bootstrapped(&test_samples::record_sealer(&[root])),
             last_request: RequestId::from(root) << 32,
         };
         site.apply(Op::RaiseLevel { level });
@@ -140,10 +140,12 @@ impl TestCluster {
         self.apply(Op::ChangeSetting { name, key, change });
     }
 
-    /// Disables version `number`, and then removes it for 10 hours and erases it, up to `until`.
-    fn withdraw_version(&mut self, name: &str, number: u32, until: Withdrawal) {
+    /// Takes version `number` through the stages disabled, removed and erased, and stops at
+    /// `last_stage`. A removed version can be restored for 10 hours.
+    fn withdraw_version(&mut self, name: &str, number: u32, last_stage: Withdrawal) {
         let key = self.id(name);
-        let first = self.state.key(name).map(|record| {
+        // Erasing version 1 replaces it with this placeholder. Other versions need none.
+        let placeholder = self.state.key(name).map(|record| {
             erased_first_version(&seals(), &self.state, name, record).expect("a value")
         });
         let change = |change| Op::ChangeVersion {
@@ -156,15 +158,15 @@ impl TestCluster {
             name: name.to_owned(),
             key,
             number,
-            first,
+            first: placeholder,
             wipes: true,
         };
 
         self.apply(change(VersionChange::Disable));
-        if until >= Withdrawal::Removed {
+        if last_stage >= Withdrawal::Removed {
             self.apply(change(VersionChange::Remove(10)));
         }
-        if until == Withdrawal::Erased {
+        if last_stage == Withdrawal::Erased {
             self.apply(erase);
         }
     }
@@ -197,7 +199,7 @@ impl TestCluster {
     }
 
     /// Returns the number and the decrypted value of each version of the current key, in ascending
-    /// order.
+    /// order. An erased version 1 is included, with its placeholder as the value.
     fn material(&self, name: &str) -> Vec<(u32, Vec<u8>)> {
         let mut key = self.state.whole_key(name);
         key.iter_mut()
@@ -357,17 +359,21 @@ fn a_merged_version_is_activated_only_by_a_later_plan() {
 #[test]
 fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
     let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    // Each key is named after the state that it will have in the cluster.
     for name in ["enabled", "disabled", "removed"] {
         snapshot.create(name);
         snapshot.rotate(name);
     }
     let mut cluster = snapshot.fork();
+
+    // Disable one key only in the snapshot, and another only in the cluster.
     for (site, name) in [(&mut snapshot, "enabled"), (&mut cluster, "disabled")] {
         site.set(name, SettingChange::Disable);
         site.withdraw_version(name, 1, Withdrawal::Disabled);
     }
     let removed = cluster.remove("removed");
     snapshot.rotate("removed");
+
     let before = ["enabled", "disabled"].map(|name| cluster.decrypted_keys(name));
     let report = cluster.merge(&snapshot);
     assert_eq!((report.same, report.deleted), (2, names(&["removed"])));
@@ -375,6 +381,8 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
         ["enabled", "disabled"].map(|name| cluster.decrypted_keys(name)),
         before
     );
+
+    // The removed key has stayed removed, but has received the snapshot's new version.
     let (name, key) = ("removed".to_owned(), removed);
     cluster.apply(Op::RestoreKey { name, key });
     assert_eq!(cluster.material("removed"), snapshot.material("removed"));
@@ -400,6 +408,8 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
         let snapshot_version_2 = snapshot.material("key")[1].clone();
         assert_eq!(cluster.merge(&snapshot).missing, names(&["key"]));
         assert_eq!(cluster.material("key"), [own_version_1, snapshot_version_2]);
+
+        // Swap the roles. The other side still has version 1, so its erasure counts as a deletion.
         let reverse = snapshot.compare(&cluster);
         assert_eq!(
             (reverse.deleted, reverse.conflicts),
@@ -418,16 +428,16 @@ fn a_version_that_the_cluster_has_removed_or_erased_counts_as_deleted() {
     snapshot.rotate("key");
 
     for number in [1, 2] {
-        for (until, deleted) in [
+        for (last_stage, deleted) in [
             (Withdrawal::Disabled, names(&[])),
             (Withdrawal::Removed, names(&["key"])),
             (Withdrawal::Erased, names(&["key"])),
         ] {
             let mut cluster = snapshot.fork();
-            cluster.withdraw_version("key", number, until);
+            cluster.withdraw_version("key", number, last_stage);
 
             let report = cluster.compare(&snapshot);
-            assert_eq!(report.deleted, deleted, "{number}, {until:?}");
+            assert_eq!(report.deleted, deleted, "{number}, {last_stage:?}");
             assert!(!report.has_lost_keys);
             assert!(cluster.compare(&cluster).deleted.is_empty());
         }

@@ -13,9 +13,10 @@ enum Action {
     Create,
     /// Adds a version. For a secret, the number determines the value.
     AddVersion(u8),
+    /// Takes a version through the stages disabled, removed and erased, up to `last_stage`.
     WithdrawVersion {
         number: u32,
-        until: Withdrawal,
+        last_stage: Withdrawal,
     },
     Set(SettingChange),
     Describe,
@@ -59,7 +60,8 @@ fn actions(count_max: usize) -> impl Strategy<Value = Vec<Action>> {
     let action = prop_oneof![
         3 => Just(Action::Create),
         5 => (0..2_u8).prop_map(Action::AddVersion),
-        3 => withdrawal.prop_map(|(number, until)| Action::WithdrawVersion { number, until }),
+        3 => withdrawal
+            .prop_map(|(number, last_stage)| Action::WithdrawVersion { number, last_stage }),
         1 => Just(Action::Set(SettingChange::Disable)),
         1 => Just(Action::Set(SettingChange::RotateEvery(5))),
         1 => Just(Action::Describe),
@@ -130,10 +132,10 @@ impl Histories {
         cluster
     }
 
-    fn new_value(&self, site: &TestCluster, content: u8) -> SecretBytes {
+    fn new_value(&self, side: &TestCluster, content: u8) -> SecretBytes {
         match self.kind {
             KeyKind::Secret => {
-                let origin = site.last_request.to_be_bytes();
+                let origin = side.last_request.to_be_bytes();
                 let json = &format!(r#"{{"value":{content}}}"#);
                 SecretValue { origin, json }.encode()
             }
@@ -145,17 +147,17 @@ impl Histories {
         }
     }
 
-    fn perform_all(&self, site: &mut TestCluster, actions: &[Action]) {
+    fn perform_all(&self, side: &mut TestCluster, actions: &[Action]) {
         for action in actions {
-            self.perform(site, *action);
+            self.perform(side, *action);
         }
     }
 
     /// Performs `action`, which has no effect if the state rejects it.
-    fn perform(&self, site: &mut TestCluster, action: Action) {
+    fn perform(&self, side: &mut TestCluster, action: Action) {
         let name = self.name();
-        let key = site.id(name);
-        let removed_ids = site
+        let key = side.id(name);
+        let removed_ids = side
             .state
             .removed_keys_of(name)
             .map(|(id, _)| id)
@@ -165,45 +167,50 @@ impl Histories {
 
         match action {
             Action::Create => {
-                site.create_of_kind(name, self.kind.clone(), &self.new_value(site, 0));
+                side.create_of_kind(name, self.kind.clone(), &self.new_value(side, 0));
             }
-            Action::AddVersion(content) => site.add_version(name, &self.new_value(site, content)),
-            Action::WithdrawVersion { number, until } => site.withdraw_version(name, number, until),
+            Action::AddVersion(content) => side.add_version(name, &self.new_value(side, content)),
+            Action::WithdrawVersion { number, last_stage } => {
+                side.withdraw_version(name, number, last_stage);
+            }
             Action::Set(_) if self.kind == KeyKind::Secret => {}
-            Action::Set(change) => site.set(name, change),
-            Action::Describe => site.apply(Op::EditKey {
+            Action::Set(change) => side.set(name, change),
+            Action::Describe => side.apply(Op::EditKey {
                 name: name.to_owned(),
                 key,
                 edit: KeyEdit {
-                    description: Some(site.last_request.to_string()),
+                    description: Some(side.last_request.to_string()),
                     ..KeyEdit::default()
                 },
             }),
-            Action::CreateAlias => site.apply(Op::ChangeAlias {
+            Action::CreateAlias => side.apply(Op::ChangeAlias {
                 alias: "alias".to_owned(),
                 from: None,
                 to: Some((name.to_owned(), key)),
             }),
-            Action::CreateKeyNamedLikeAlias => site.create("alias"),
-            Action::Remove => drop(site.remove(name)),
-            Action::Add(choice) => site.add(name, removed_id(choice)),
-            Action::Restore(choice) => site.apply(Op::RestoreKey {
+            Action::CreateKeyNamedLikeAlias => side.create("alias"),
+            Action::Remove => drop(side.remove(name)),
+            Action::Add(choice) => side.add(name, removed_id(choice)),
+            Action::Restore(choice) => side.apply(Op::RestoreKey {
                 name: name.to_owned(),
                 key: removed_id(choice),
             }),
-            Action::Purge(choice) => site.purge(name, removed_id(choice)),
+            Action::Purge(choice) => side.purge(name, removed_id(choice)),
             Action::Replace => {
-                self.perform_all(site, &[Action::Remove, Action::Create]);
-                site.add(name, key);
+                self.perform_all(side, &[Action::Remove, Action::Create]);
+                side.add(name, key);
             }
             Action::Reimport => {
-                // Only a key that consists of an enabled first version can be created again.
-                if let [(_, first)] = &site.material(name)[..]
-                    && site.state.latest_version(name) == Some(FIRST_VERSION)
-                    && site.state.version(name, FIRST_VERSION).is_none()
+                // Only a key that consists of an enabled first version can be created again. The
+                // first version gets a record of its own only when it is disabled, removed or
+                // erased.
+                let is_first_version_enabled = side.state.version(name, FIRST_VERSION).is_none();
+                if let [(_, first)] = &side.material(name)[..]
+                    && side.state.latest_version(name) == Some(FIRST_VERSION)
+                    && is_first_version_enabled
                 {
-                    site.remove(name);
-                    site.create_of_kind(name, self.kind.clone(), &SecretBytes::new(first.clone()));
+                    side.remove(name);
+                    side.create_of_kind(name, self.kind.clone(), &SecretBytes::new(first.clone()));
                 }
             }
         }

@@ -14,15 +14,17 @@ use super::histories::histories;
 use super::*;
 
 /// Returns the numbers of the versions that clients can use.
-fn usable_versions(site: &TestCluster, name: &str) -> BTreeSet<u32> {
-    let is_used = |number: &u32| {
-        let stage = site.state.stage(name, *number);
+fn usable_versions(cluster: &TestCluster, name: &str) -> BTreeSet<u32> {
+    // Both stages are enabled. `Added` is a new version that doesn't encrypt yet, and is unrelated
+    // to an added key.
+    let is_usable = |number: &u32| {
+        let stage = cluster.state.stage(name, *number);
         matches!(stage, Some(VersionStage::Added | VersionStage::Used))
     };
-    let is_enabled = !site.state.settings(name).is_disabled;
+    let is_enabled = !cluster.state.settings(name).is_disabled;
     // No history is long enough to reach version 40.
     (1..40)
-        .filter(|number| is_enabled && is_used(number))
+        .filter(|number| is_enabled && is_usable(number))
         .collect()
 }
 
@@ -48,29 +50,34 @@ fn contents(key: &WholeKey) -> Vec<(u32, Vec<u8>)> {
         .collect()
 }
 
+/// Returns whether one of `keys` has this `version`, or has erased the version with its number.
+fn has_or_has_erased(keys: &[DecryptedKey], version: &(u32, Vec<u8>)) -> bool {
+    let (number, _) = version;
+    keys.iter()
+        .any(|DecryptedKey { key, .. }| is_erased(key, *number) || contents(key).contains(version))
+}
+
 /// Returns whether `snapshot` has a version that `cluster` neither has nor has deleted.
 fn lacks_material(cluster: &TestCluster, snapshot: &TestCluster, name: &str) -> bool {
     let cluster_keys = cluster.decrypted_keys(name);
-    let is_kept_or_erased = |version: &(u32, Vec<u8>)| {
-        let (number, _) = version;
-        cluster_keys.iter().any(|DecryptedKey { key, .. }| {
-            is_erased(key, *number) || contents(key).contains(version)
-        })
-    };
+    // A key is purged if the cluster remembers its deletion, and doesn't keep it as a removed key.
     let is_purged =
         |id| cluster.state.has_deleted(id) && cluster_keys.iter().all(|kept| kept.key.id() != id);
-    // An added key is purged together with its owner.
-    let is_purged_in_cluster = |source: &DecryptedKey| {
-        let owner = source.removal.and_then(RemovedStage::added_to);
-        is_purged(source.key.id()) || owner.is_some_and(is_purged)
-    };
 
-    snapshot
-        .decrypted_keys(name)
-        .iter()
-        .filter(|source| !is_purged_in_cluster(source))
-        .flat_map(|source| contents(&source.key))
-        .any(|version| !is_kept_or_erased(&version))
+    for source in snapshot.decrypted_keys(name) {
+        // An added key is purged together with its owner.
+        let owner = source.removal.and_then(RemovedStage::added_to);
+        if is_purged(source.key.id()) || owner.is_some_and(is_purged) {
+            continue;
+        }
+
+        for version in contents(&source.key) {
+            if !has_or_has_erased(&cluster_keys, &version) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 proptest! {
