@@ -186,6 +186,9 @@ pub(crate) fn refused(problem: &str) -> Failure {
     keswick_deployment::directory::refused(problem).into()
 }
 
+/// Argument of [`OrFailure::or_failure`] for an error that is printed as it is.
+pub(crate) const NO_PREFIX: &str = "";
+
 /// Converts client errors to failures, with a prefix that names the failed operation.
 pub(crate) trait OrFailure<T> {
     /// Converts an error to a failure whose message is `<context><error>`.

@@ -90,7 +90,7 @@ fn run_command() -> ExitCode {
         Err(failure) => return failure.report(),
     };
 
-    if let Some(feature) = cli.command.as_ref().and_then(unix_function)
+    if let Some(feature) = cli.command.as_ref().and_then(unix_only_feature)
         && let Err(error) = require_unix(feature)
     {
         return Failure::from(error).report();
@@ -111,12 +111,12 @@ fn run_command() -> ExitCode {
 
 /// Names the feature that `command` needs and that Windows lacks, for an error message. Returns
 /// `None` if the command runs everywhere.
-fn unix_function(command: &Command) -> Option<&'static str> {
+fn unix_only_feature(command: &Command) -> Option<&'static str> {
     match command {
-        Command::Init(_) | Command::Cert { .. } => Some(loaded_directory::CHANGE),
+        Command::Init(_) | Command::Cert { .. } => Some(loaded_directory::WRITE_FEATURE),
         Command::Sidecar(_) => Some("the sidecar"),
         Command::KubernetesKms(_) => Some(kubernetes_kms::PROVIDER),
-        Command::Cluster { command } => cluster::unix_function(command),
+        Command::Cluster { command } => cluster::unix_only_feature(command),
         _ => None,
     }
 }

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::terminal::output::{print_labeled_error, print_note, with_warnings};
 
 /// Name of the feature in the error of [`require_unix`]: only Unix can change such a directory.
-pub(crate) const CHANGE: &str = "writing the directory of 'kes init'";
+pub(crate) const WRITE_FEATURE: &str = "writing the directory of 'kes init'";
 
 /// Returns `explicit_path`, or else the directory of the loaded `admin.env`, or else `kes-cluster`.
 /// Returns `None` if there is no such directory, and fails only for an invalid `explicit_path`.
@@ -41,7 +41,7 @@ pub(crate) fn find(explicit_path: Option<&Path>) -> Result<Option<PathBuf>, Fail
 /// Changes nothing unless the leader confirms their membership. Never changes the Ansible inventory
 /// in the directory, and does nothing on Windows.
 pub(crate) async fn add_rejoined_to_lists(directory: &Path) -> Vec<NodeConfig> {
-    if require_unix(CHANGE).is_err() {
+    if require_unix(WRITE_FEATURE).is_err() {
         return Vec::new();
     }
 

@@ -9,7 +9,7 @@ use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use tokio::time::{sleep, timeout};
 
-use super::failure::{Failure, OrFailure};
+use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::progress::with_progress;
 use crate::terminal::output::print_stderr;
 
@@ -89,7 +89,7 @@ pub(crate) async fn wait_until<T>(
 
     let result = with_progress(activity, timeout(limit, checks_with_reports)).await;
     match result {
-        Ok(result) => result.or_failure(""),
+        Ok(result) => result.or_failure(NO_PREFIX),
         Err(_) => Err(Failure::Refused(format!(
             "timed out after {}: {last_state}",
             display_seconds(limit.as_secs()),

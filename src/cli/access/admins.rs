@@ -55,7 +55,7 @@ fn update_admin_environment() {
     let Ok(Some(cluster)) = loaded_directory::find(None) else {
         return;
     };
-    if require_unix(loaded_directory::CHANGE).is_err() {
+    if require_unix(loaded_directory::WRITE_FEATURE).is_err() {
         return;
     }
 

@@ -55,8 +55,8 @@ pub(crate) struct GrantArgs {
     /// Replace the rules of an existing policy, for all identities that have it
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Give access to the API key in the directory even if it has none now, for example after it
-    /// was revoked
+    /// Grant the policy to the directory's API key even if that key has no access now, for example
+    /// because it was revoked
     #[arg(long)]
     pub(crate) reuse: bool,
     /// Connect MinIO or a client of Vault transit through 'kes sidecar' on its own host, so that it
@@ -72,8 +72,8 @@ pub(crate) struct GrantArgs {
     /// MinIO's default key; an existing MinIO must keep its MINIO_KMS_KES_KEY_NAME
     #[arg(long, value_name = "NAME", value_parser = preset::parse_key_name)]
     pub(crate) default_key: Option<String>,
-    /// Protect MinIO's existing default key against removal, and make it essential if
-    /// 'cluster.without_quorum' is set
+    /// Protect MinIO's existing default key against removal. If 'cluster.without_quorum' is set,
+    /// also mark the key as essential, so that it still encrypts without a quorum
     #[arg(long)]
     pub(crate) protect: bool,
     /// Absolute path to which you copy the directory on the application's hosts, for 'service.env'

@@ -233,7 +233,9 @@ impl Credentials {
     ) -> Result<Vec<String>, Failure> {
         let mut changes = self.server_changes(direct.servers, args);
         let has_created_files = self.create_identity_files()?;
-        if has_created_files || self.variables.shell.is_empty() {
+        // A missing `env` is reported here too, although `write_variables` creates it.
+        let lacks_shell_file = self.variables.shell.is_empty();
+        if has_created_files || lacks_shell_file {
             changes.push("created the missing files".to_owned());
         }
 
@@ -323,19 +325,27 @@ impl Credentials {
         Ok(!missing.is_empty())
     }
 
-    /// Describes how `servers` differ from those that the application or its sidecar has used.
-    /// Warns of each dropped one.
-    fn server_changes(&self, servers: &[String], args: &GrantArgs) -> Vec<String> {
+    /// Returns the servers that the application or its sidecar has used so far, or `None` if they
+    /// are unknown.
+    fn former_servers(&self, args: &GrantArgs) -> Option<Vec<String>> {
+        if let Some(servers) = self.sidecar.as_ref().and_then(Sidecar::old_servers) {
+            return Some(servers);
+        }
+
+        // With `--no-sidecar`, `env` may name the sidecar that is being removed instead of the
+        // servers.
         let shell_file = &self.variables.shell;
-        let old_servers = match self.sidecar.as_ref().and_then(Sidecar::old_servers) {
-            Some(sidecar_servers) => sidecar_servers,
-            // There is nothing to compare with: `env` is missing, or may name only the sidecar that
-            // is being removed.
-            None if shell_file.is_empty() || args.no_sidecar => return Vec::new(),
-            None => {
-                let (generated, _appended) = shell_file.split();
-                generated.servers()
-            }
+        if shell_file.is_empty() || args.no_sidecar {
+            return None;
+        }
+        let (generated, _appended) = shell_file.split();
+        Some(generated.servers())
+    }
+
+    /// Describes how `servers` differ from the former ones. Warns of each dropped server.
+    fn server_changes(&self, servers: &[String], args: &GrantArgs) -> Vec<String> {
+        let Some(old_servers) = self.former_servers(args) else {
+            return Vec::new();
         };
 
         let mut changes = servers
@@ -428,7 +438,11 @@ impl Credentials {
         if self.is_new && self.inherited_from.is_none() {
             return Ok(Vec::new());
         }
-        Ok([changes_of_connection(old, &new), old.changes(&new)].concat())
+        Ok([
+            trust_and_kind_changes(old, &new),
+            old.compare_and_warn(&new),
+        ]
+        .concat())
     }
 }
 
@@ -519,7 +533,7 @@ fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
 
 /// Describes changes of the trusted certificates and of the kind of client. Warns of those that can
 /// stop the application.
-fn changes_of_connection(old: &VariableFiles, new: &VariableFiles) -> Vec<String> {
+fn trust_and_kind_changes(old: &VariableFiles, new: &VariableFiles) -> Vec<String> {
     let mut changes = Vec::new();
     let old_ca_file = old.shell.ca_file();
     let new_ca_file = new.shell.ca_file();

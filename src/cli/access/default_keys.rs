@@ -68,19 +68,19 @@ pub(crate) struct DefaultKeys {
 }
 
 impl DefaultKeys {
-    /// Reads what [`Self::warn_if_store_may_need`] needs for the keys `names`, as far as the time and the
-    /// user's rights allow.
+    /// Reads what [`Self::warn_if_store_may_need`] needs for the keys `names`, as far as the time
+    /// and the user's rights allow.
     pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
         let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
 
-        // No policy records a former default key. But when a grant replaces a default key, it
-        // protects the old one. Any protected key that a store can use could therefore be a former
-        // default key, so look up the protection of the keys that a store can use.
+        // A former default key can be recognized only by its protection, which it has received from
+        // the grant that replaced it. Look that up for the keys that a store may decrypt with.
         let possibly_former = names
             .iter()
             .map(AsRef::as_ref)
             .filter(|name| {
-                keys.current_store(name).is_none() && keys.store_that_decrypts_with(name).is_some()
+                keys.store_with_default_key(name).is_none()
+                    && keys.store_that_decrypts_with(name).is_some()
             })
             .map(str::to_owned)
             .collect();
@@ -144,7 +144,10 @@ impl DefaultKeys {
     /// * `true` if a store may need the key, or if the check has failed or timed out.
     /// * `false` if no store needs the key, or if this user or server can never run the check.
     pub(crate) fn warn_if_store_may_need(&self, name: &str) -> bool {
-        if let Some(store) = self.current_store(name).or_else(|| self.former_store(name)) {
+        if let Some(store) = self
+            .store_with_default_key(name)
+            .or_else(|| self.store_with_former_key(name))
+        {
             let role = match store.role {
                 KeyRole::Current => "is the default key",
                 KeyRole::Possible => "may be the default key",
@@ -188,7 +191,7 @@ impl DefaultKeys {
     }
 
     /// Returns the object store whose default key may be `name`, or `None` if there is none.
-    fn current_store(&self, name: &str) -> Option<DependentStore<'_>> {
+    fn store_with_default_key(&self, name: &str) -> Option<DependentStore<'_>> {
         self.stores.found.iter().find_map(|store| {
             let keys = candidates(store);
             let role = if keys.len() == 1 {
@@ -205,9 +208,9 @@ impl DefaultKeys {
         })
     }
 
-    /// Like [`Self::current_store`], but for a former default key. No policy records such a key,
-    /// but a grant has protected it.
-    fn former_store(&self, name: &str) -> Option<DependentStore<'_>> {
+    /// Returns an object store whose former default key may be `name`, because the key is protected
+    /// and the store may decrypt with it.
+    fn store_with_former_key(&self, name: &str) -> Option<DependentStore<'_>> {
         if self.protections.get(name) != Some(&Protection::Protected) {
             return None;
         }
@@ -299,16 +302,26 @@ pub(super) fn of_policy(policy: &PolicyResponse) -> Option<String> {
     }
 }
 
+/// Where the name of a default key comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeyOrigin {
+    /// The user has named the key with `--default-key`.
+    Flag,
+    /// The grant has derived the name from the store's files, policy or key pattern.
+    Derived,
+}
+
 /// Records `key` as the default key in the policy of `store`, so that the commands of every admin
-/// warn before they remove the key. Returns whether the policy was changed.
+/// warn before they remove the key. Returns `false` if the policy stays as it is, because the
+/// record is unnecessary or impossible.
 ///
-/// `is_given` means that the user has named the key with `--default-key`. Otherwise, the key never
-/// replaces a recorded one, and is recorded only if the key patterns don't imply it.
+/// A [derived](KeyOrigin::Derived) key never replaces a recorded one, and is recorded only if the
+/// key patterns don't imply it.
 pub(super) async fn record(
     client: &Client,
     store: &str,
     key: &str,
-    is_given: bool,
+    origin: KeyOrigin,
 ) -> Result<bool, ClientError> {
     let policy = client.get_policy(store).await?;
     let recorded = recorded_default_key(&policy.allow);
@@ -316,7 +329,7 @@ pub(super) async fn record(
         return Ok(false);
     }
 
-    if !is_given {
+    if origin == KeyOrigin::Derived {
         if let Some(other_key) = recorded {
             let warning = format!(
                 "these files have the default key '{key}', but the policy records '{other_key}'; \
@@ -343,17 +356,17 @@ async fn write_record(
     key: &str,
 ) -> Result<bool, ClientError> {
     let guesses = candidates(&policy);
-    let skip_with_note = |reason| {
+    let note_missing_record = |reason: &str| {
         print_note(&format!(
             "'kes key rm' will not warn of the default key '{key}': {reason}"
         ));
-        Ok(false)
     };
 
     // Leave a custom policy alone. Also leave one with inactive rules for KV secrets: those grant
     // nothing now, but writing the policy would activate them.
     if Preset::of(&policy) != Some(Preset::ObjectStore) || policy.kv_rules_inactive {
-        return skip_with_note("the policy is a custom one");
+        note_missing_record("the policy is a custom one");
+        return Ok(false);
     }
 
     let rules = WritePolicyRequest {
@@ -370,11 +383,11 @@ async fn write_record(
                 status: 403 | 409, ..
             },
         ) => {
-            if guesses.iter().any(|guess| guess == key) {
-                Ok(false)
-            } else {
-                skip_with_note("this command cannot change the policy")
+            let is_guessable = guesses.iter().any(|guess| guess == key);
+            if !is_guessable {
+                note_missing_record("this command cannot change the policy");
             }
+            Ok(false)
         }
         Err(error) => Err(error),
     }
@@ -382,8 +395,8 @@ async fn write_record(
 
 /// Warns if the default key `name` is known to be missing, because MinIO would create it.
 pub(super) async fn warn_if_missing(client: &Client, name: &str) {
-    let key = existing_key(client, name).await;
-    if matches!(key.or_report("whether the default key exists"), Some(None)) {
+    let is_missing = existing_key(client, name).await.map(|key| key.is_none());
+    if is_missing.or_report("whether the default key exists") == Some(true) {
         let warning = format!(
             "the default key '{name}' does not exist, so MinIO will create it. If this MinIO has \
              encrypted data, do not start it until its key is here"

@@ -1,19 +1,17 @@
 //! Chooses the servers and the trusted certificates that an application gets.
 //!
-//! Both come from the admin's own files, which may be outdated. An application therefore keeps a
-//! certificate authority that the nodes are about to use, and gets none that all nodes have stopped
-//! using.
+//! A *grant*, which is one run of `kes access grant`, copies both from the files of the admin who
+//! runs it. Those files may be outdated while the cluster replaces its certificate authority A with
+//! B, so the copy is corrected:
 //!
-//! A *generated* authority is a certificate authority that this program has created, as opposed to
-//! the operator's CA; [`is_own_authority`] recognizes one. It is *retired* once every server that
-//! responds presents a certificate of a later authority, or of the operator's CA.
+//! * If the application trusts A and B, but the admin only A, the application keeps B.
+//! * If the admin trusts A and B, but all servers use B, a new application gets only B.
 //!
-//! The *user* is the admin who runs the command. `user_file` and `user_urls` are the trusted
-//! certificates and the servers with which the user connects. A *chain* is the list of certificates
-//! that a server presents.
+//! An authority such as A is *retired*: every server that responds presents a *chain* of
+//! certificates from a later authority, or from the operator's CA. Only the authorities that this
+//! program has *generated* are corrected, never the operator's CA.
 //!
-//! A *grant* is one run of `kes access grant`. It copies the servers into the shell file `env` of
-//! a client, and the trusted certificates into a file beside it. The client can be a further admin.
+//! The *cluster directory* is `./kes-cluster`, which `kes init` has written.
 
 use std::path::{Path, PathBuf};
 
@@ -46,7 +44,8 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Returns the servers of `client` for the application whose files are in `directory`.
+    /// Returns the servers for the application whose files are in `directory`. `client` is the
+    /// admin's connection.
     pub(super) async fn find(
         client: &Client,
         args: &GrantArgs,
@@ -54,15 +53,15 @@ impl Servers {
     ) -> Result<Self, Failure> {
         let urls = client.endpoints().to_vec();
         // Only a file is copied, not the system's certificates or a folder of certificates.
-        let Some(user_file) = connect::ca_file() else {
+        let Some(admin_file) = connect::ca_file() else {
             return Ok(Self {
                 urls,
                 ca_file: None,
                 certificates: None,
             });
         };
-        if user_file.is_dir() {
-            let (_, folder) = absolute_directory(&user_file)?;
+        if admin_file.is_dir() {
+            let (_, folder) = absolute_directory(&admin_file)?;
             return Ok(Self {
                 urls,
                 ca_file: Some(folder),
@@ -70,17 +69,17 @@ impl Servers {
             });
         }
 
-        // If the user has named the servers with '--server', don't look for more current settings.
+        // If the admin has named the servers with '--server', don't look for more current settings.
         let (file, urls) = match args.connection.server {
-            None => choose_current_settings(user_file, urls, client).await,
-            Some(_) => (user_file, urls),
+            None => choose_current_settings(admin_file, urls, client).await,
+            Some(_) => (admin_file, urls),
         };
 
         // Copy only the certificates, because the file may also have a private key.
-        let user_certificates = read_certificates(&file)?;
+        let admin_certificates = read_certificates(&file)?;
         // Ignore the error: a new application has no certificates yet.
         let existing = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
-        let certificates = merge(user_certificates, &existing, &urls, client).await;
+        let certificates = merge(admin_certificates, &existing, &urls, client).await;
 
         Ok(Self {
             urls,
@@ -91,7 +90,7 @@ impl Servers {
 
     /// Returns whether the credentials in `directory` are for these servers, and not for another
     /// cluster.
-    pub(super) fn are_those_of(&self, directory: &Path) -> bool {
+    pub(super) fn match_credentials_in(&self, directory: &Path) -> bool {
         let mut urls = WrittenEnvironment::read(&directory.join(SHELL_FILE))
             .unwrap_or_default()
             .servers();
@@ -106,33 +105,33 @@ impl Servers {
 
 /// Returns the file of trusted certificates and the server URLs that the application gets.
 ///
-/// These are usually `user_file` and `user_urls`, with which the user connects. But if the user has
-/// received them from an earlier grant, they are copies that are never updated. In that case, the
-/// settings in the directory `kes-cluster` are preferred, because they follow changes of the
-/// cluster. Warns if the result may be outdated.
+/// These are usually `admin_file` and `admin_urls`, with which the admin connects. But if the admin
+/// has received them from an earlier grant, they are copies that are never updated. In that case,
+/// the settings in the cluster directory are preferred, because they follow changes of the cluster.
+/// Warns if the result may be outdated.
 async fn choose_current_settings(
-    user_file: PathBuf,
-    user_urls: Vec<String>,
+    admin_file: PathBuf,
+    admin_urls: Vec<String>,
     client: &Client,
 ) -> (PathBuf, Vec<String>) {
-    // The user's settings come from a grant if the directory of `user_file` has a shell file that
+    // The admin's settings come from a grant if the directory of `admin_file` has a shell file that
     // names the same servers.
-    let environment = user_file
+    let environment = admin_file
         .parent()
         .and_then(|directory| WrittenEnvironment::read(&directory.join(SHELL_FILE)).ok());
-    let is_from_grant = environment.is_some_and(|environment| environment.servers() == user_urls);
+    let is_from_grant = environment.is_some_and(|environment| environment.servers() == admin_urls);
     let cluster_settings = is_from_grant
-        .then(|| settings_of_cluster_directory(&user_file, &user_urls))
+        .then(|| settings_of_cluster_directory(&admin_file, &admin_urls))
         .flatten();
     if is_from_grant && cluster_settings.is_none() {
         print_note(&format!(
             "using '{}', which does not follow changes of the authority; after one, load the \
              {ADMIN_ENVIRONMENT} of the current {DEFAULT_DIRECTORY}, and repeat this command",
-            user_file.display()
+            admin_file.display()
         ));
     }
 
-    let (file, urls) = cluster_settings.unwrap_or((user_file, user_urls));
+    let (file, urls) = cluster_settings.unwrap_or((admin_file, admin_urls));
     warn_of_unlisted_voters(&urls, client).await;
     (file, urls)
 }
@@ -155,7 +154,7 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
         .iter()
         .filter(|member| member.voter && !member.api.is_empty())
         .partition(|voter| urls.contains(&voter.api));
-    // If no URL names a voter, the user reaches the cluster through other addresses.
+    // If no URL names a voter, the admin reaches the cluster through other addresses.
     if listed.is_empty() {
         return;
     }
@@ -168,39 +167,43 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
     }
 }
 
-/// Returns the file of trusted certificates and the servers of the directory `kes-cluster`.
+/// Returns the file of trusted certificates and the servers of the cluster directory, if they can
+/// safely replace the admin's. For that, the directory must be readable, and must:
 ///
-/// Returns `None` if the directory can't be read, shares no server with `user_urls`, or has
-/// certificates that don't verify a running server. Also returns `None` if it lacks an authority of
-/// `user_file` that a server may still use. Blocks the thread while it connects to the servers.
+/// * name at least one of the admin's servers,
+/// * verify every server that responds, and
+/// * have each generated authority of the admin that a server may still use.
+///
+/// Blocks the thread while it connects to the servers.
 fn settings_of_cluster_directory(
-    user_file: &Path,
-    user_urls: &[String],
+    admin_file: &Path,
+    admin_urls: &[String],
 ) -> Option<(PathBuf, Vec<String>)> {
     let directory = Path::new(DEFAULT_DIRECTORY);
     let urls = WrittenEnvironment::read(&directory.join(ADMIN_ENVIRONMENT))
         .ok()?
         .servers();
-    if !urls.iter().any(|url| user_urls.contains(url)) {
+    if !urls.iter().any(|url| admin_urls.contains(url)) {
         return None;
     }
 
     let file = directory.join(SERVER_CERTIFICATES);
     let cluster_certificates = read_certificates(&file).ok()?;
-    let user_certificates = read_certificates(user_file).ok()?;
-    let all_certificates = [&user_certificates[..], &cluster_certificates].concat();
+    let admin_certificates = read_certificates(admin_file).ok()?;
+    // The successor of an authority may be in either file.
+    let all_certificates = [&admin_certificates[..], &cluster_certificates].concat();
     let missing_authorities =
-        generated_authorities_not_in(&user_certificates, &cluster_certificates);
+        generated_authorities_not_in(&admin_certificates, &cluster_certificates);
 
-    let chains = fetch_chains_blocking(user_urls);
+    let chains = fetch_chains_blocking(admin_urls);
     for chain in &chains {
         if !verifies(&cluster_certificates, chain, /* host */ None) {
             return None;
         }
-        let may_need_missing_authority = missing_authorities
+        let has_moved_on = missing_authorities
             .iter()
-            .any(|authority| !is_superseded(authority, chain, &all_certificates));
-        if may_need_missing_authority {
+            .all(|authority| is_superseded(authority, chain, &all_certificates));
+        if !has_moved_on {
             return None;
         }
     }
@@ -210,32 +213,33 @@ fn settings_of_cluster_directory(
 /// Returns the certificates that the application will trust. `existing` are those that it trusts so
 /// far.
 ///
-/// The result is `user_certificates`, with two corrections:
+/// The result is `admin_certificates`, with two corrections:
 ///
-/// * An authority that only the user has is left out if it is retired.
+/// * An authority that only the admin has is left out if it is retired.
 /// * An authority that only the application has is kept unless it is retired.
 async fn merge(
-    user_certificates: Vec<Certificate>,
+    admin_certificates: Vec<Certificate>,
     existing: &[Certificate],
     urls: &[String],
     client: &Client,
 ) -> Vec<Certificate> {
-    let application_only = generated_authorities_not_in(existing, &user_certificates);
-    let user_only = generated_authorities_not_in(&user_certificates, existing);
+    let application_only = generated_authorities_not_in(existing, &admin_certificates);
+    let admin_only = generated_authorities_not_in(&admin_certificates, existing);
 
-    // Query the servers only if an authority may have to be kept or left out. A single certificate
-    // is never left out.
+    // Query the servers only if an authority may have to be kept or left out. An authority is left
+    // out only in favor of a successor in the same list, so a single certificate always stays.
     let nothing_to_keep = application_only.is_empty();
-    let nothing_to_leave_out = user_only.is_empty() || user_certificates.len() <= 1;
+    let nothing_to_leave_out = admin_only.is_empty() || admin_certificates.len() <= 1;
     if nothing_to_keep && nothing_to_leave_out {
-        return user_certificates;
+        return admin_certificates;
     }
     let chains = fetch_chains_blocking(urls);
 
-    // An authority that only the application has may have a successor that only the user has, so
-    // both lists are needed to tell whether it is retired.
-    let all_certificates = [existing, &user_certificates].concat();
-    let mut merged = leave_out_retired(user_certificates, user_only, &chains, urls, client).await;
+    // An authority that only the application has may have a successor that only the admin has, so
+    // both lists are needed to tell whether it is retired. The admin's list comes last, because a
+    // successor must follow its predecessor.
+    let all_certificates = [existing, &admin_certificates].concat();
+    let mut merged = leave_out_retired(admin_certificates, admin_only, &chains, urls, client).await;
 
     // If the application's certificates verify no server, they may belong to another cluster.
     let is_same_cluster = chains
@@ -274,6 +278,7 @@ async fn leave_out_retired(
             continue;
         }
 
+        // Expect a chain from each URL, and from each member, because `urls` may lack some members.
         let status = client.find_member().await;
         let have_all_responded =
             status.is_ok_and(|(_, status)| chains.len() >= status.members.len().max(urls.len()));
@@ -284,6 +289,7 @@ async fn leave_out_retired(
             ));
             certificates.retain(|der| *der != authority);
         } else {
+            // The authority stays in the list, and so is new to the application.
             print_note(&format!(
                 "added the former authority {}, because not all members were reached",
                 subject(&authority)

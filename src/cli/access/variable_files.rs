@@ -91,13 +91,16 @@ impl VariableFiles {
         })
     }
 
-    /// Drops the AWS credentials from each file that has those of the `former` identity, or of any
-    /// identity if that one is unknown. Returns the names of these files.
+    /// Drops the AWS credentials of the `former` identity from the files. If `former` is `None`,
+    /// drops the credentials of any identity. Returns the names of the changed files.
     pub(super) fn drop_aws_credentials(&mut self, former: Option<&Identity>) -> Vec<&'static str> {
         // The AWS access key ID of a client is its identity, which is the hash of its public key.
         let is_former = |word: &str| {
             let identity = Identity::from_user_input(word);
-            former.map_or(identity.is_key_hash(), |former| *former == identity)
+            match former {
+                Some(former) => *former == identity,
+                None => identity.is_key_hash(),
+            }
         };
         let has_former_identity = |line: &str| {
             let mut words = line.split(|letter: char| !letter.is_ascii_alphanumeric());
@@ -143,13 +146,17 @@ impl VariableFiles {
 
     /// Returns for which kind of client the files are, or `None` if there are no files.
     pub(super) fn client_kind(&self) -> Option<ClientKind> {
-        // MinIO's variables count wherever they are, because a MinIO that lost them would store
-        // plain text. Those of `kes` don't count among the lines that the user has appended to
-        // `env`.
+        // The kind decides which variables the next grant writes, and a MinIO without its variables
+        // would store plain text. So any of MinIO's variables, in any file, marks the client as
+        // MinIO.
         let is_for_minio = self
             .by_name()
             .iter()
             .any(|(_, file)| file.has(VariableSet::Minio));
+
+        // The variables of `kes` mark the client only if a grant has generated them. `env` shows
+        // which lines are generated. If that file is missing, judge by the API key in
+        // `service.env`.
         let is_for_kes = if self.shell.is_empty() {
             let api_key_variable = VariableSet::Kes.api_key();
             self.service.value(api_key_variable).is_some()
@@ -223,14 +230,14 @@ impl VariableFiles {
             .chain(text_of(&appended_part).lines())
             .collect::<Vec<_>>();
         kept_lines.retain(|line| self.may_keep(line));
-        if !may_keep_default_key_line(&appended_part, settings) {
-            kept_lines.retain(|line| !sets_only_default_key(line));
-        }
 
+        // Set the default key only once: either keep the existing line, or generate a new one.
+        let has_default_key_line = kept_lines.iter().any(|line| sets_only_default_key(line));
         let mut file = settings.file;
-        if kept_lines.iter().any(|line| sets_only_default_key(line)) {
-            // A kept line sets the default key, so don't generate another one.
+        if has_default_key_line && may_keep_default_key_line(&appended_part, settings) {
             file.default_key = None;
+        } else {
+            kept_lines.retain(|line| !sets_only_default_key(line));
         }
         join_lines(&[&file.for_shell()], &kept_lines)
     }
@@ -242,32 +249,7 @@ impl VariableFiles {
         settings: &Settings<'_>,
         generated_names: &[&str],
     ) -> WrittenEnvironment {
-        let file = &settings.file;
-        // Paths are joined with a slash below, because the service's system may differ from this
-        // one, and every system accepts slashes.
-        let directory = settings.service_directory.unwrap_or(file.directory);
-        let directory = directory.trim_end_matches('/');
-        let to_word = |text: &str| SecretString::new(shell_word(text));
-        let to_literal = |value| match value {
-            Value::Text(text) => Some(to_word(&text)),
-            Value::DefaultKey(name) => Some(to_word(name)),
-            Value::File(name) => Some(to_word(&format!("{directory}/{name}"))),
-            Value::ApiKey => Some(settings.api_key.to_text()),
-            Value::Unset => None,
-        };
-
-        let mut values = file
-            .variables()
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, to_literal(value)?)))
-            .collect::<Vec<_>>();
-        if let Some(path) = settings.service_directory {
-            values.push((DIRECTORY_VARIABLE, to_word(path)));
-        }
-        if !settings.endpoints.is_empty() {
-            values.push((ENDPOINTS_VARIABLE, to_word(&settings.endpoints.join(","))));
-        }
-
+        let values = service_values(settings);
         let mut parts = Vec::new();
         for prefix in self.service_prefixes() {
             for (name, value) in &values {
@@ -275,23 +257,26 @@ impl VariableFiles {
             }
         }
 
-        let mut kept_lines = text_of(&self.service).lines().collect::<Vec<_>>();
-        kept_lines.retain(|line| {
-            let assignment = Assignment::parse(line);
-            self.may_keep(line)
-                && assignment.is_none_or(|line| !generated_names.contains(&line.name))
-        });
+        let sets_generated_variable = |line: &str| {
+            Assignment::parse(line)
+                .is_some_and(|assignment| generated_names.contains(&assignment.name))
+        };
+        let kept_lines = text_of(&self.service)
+            .lines()
+            .filter(|line| self.may_keep(line) && !sets_generated_variable(line))
+            .collect::<Vec<_>>();
         join_lines(&parts, &kept_lines)
     }
 
     /// Returns the prefixes of the generated variables in `service.env`. Each variable is written
     /// once for each prefix.
     ///
-    /// The lines usually have no prefix. A user who loads the file into a shell has put `export`
-    /// before them, or before copies of them, and would lose the variables without it. The existing
-    /// lines with the API key show which forms are in use.
+    /// A grant writes `NAME=value`. To load the file into a shell, the user may have changed the
+    /// lines to `export NAME=value`, or added copies in that form. The new file keeps the forms in
+    /// which the old file sets the API key.
     fn service_prefixes(&self) -> Vec<&'static str> {
-        // `VAULT_TOKEN` is left out: without a sidecar, such a line is the user's own.
+        // Ignore the API key variable for Vault clients, `VAULT_TOKEN`, because the user may have
+        // written that line.
         let api_key_variables = [VariableSet::Kes, VariableSet::Minio].map(VariableSet::api_key);
         let export_flags = self
             .service
@@ -337,32 +322,15 @@ impl VariableFiles {
         !has_credential
     }
 
-    /// Describes how the `new` files differ from these. Warns of each variable of the user that
-    /// they lack.
-    pub(super) fn changes(&self, new: &Self) -> Vec<String> {
+    /// Returns how the `new` files differ from these. Prints a warning if they lack a variable that
+    /// the user has added.
+    pub(super) fn compare_and_warn(&self, new: &Self) -> Vec<String> {
         let mut changes = Vec::new();
-        if !self.is_inherited && !has_same_lines(&self.service, &new.service) {
-            changes.push(match new.service.default_key() {
-                Some(key) if self.service.is_empty() => format!(
-                    "created {SERVICE_FILE}; check that MinIO has used the default key {key} so far"
-                ),
-                _ => format!("updated {SERVICE_FILE}"),
-            });
-        }
+        changes.extend(self.service_file_change(new));
 
         let generated_names = self.generated_names();
         for ((file, old_file), (_, new_file)) in self.by_name().into_iter().zip(new.by_name()) {
-            let new_values = new_file.values();
-            let mut differing = old_file.values();
-            differing.retain(|name, value| {
-                // The generated commands have a helper variable, which the application never sees.
-                let is_helper = EnvironmentFile::is_local_variable(name);
-                new_values.get(name) != Some(value) && !is_helper
-            });
-
-            let (changed, dropped): (Vec<&str>, Vec<&str>) = differing
-                .into_keys()
-                .partition(|name| new_values.contains_key(name));
+            let Differences { changed, dropped } = Differences::between(old_file, new_file);
             if !changed.is_empty() {
                 changes.push(format!("changed in {file}: {}", changed.join(", ")));
             }
@@ -377,6 +345,76 @@ impl VariableFiles {
         }
         changes
     }
+
+    /// Reports that `new` creates or updates `service.env`. Returns `None` if the file is
+    /// unchanged, or if it is inherited and so differs anyway in its credentials.
+    fn service_file_change(&self, new: &Self) -> Option<String> {
+        if self.is_inherited || has_same_lines(&self.service, &new.service) {
+            return None;
+        }
+        Some(match new.service.default_key() {
+            Some(key) if self.service.is_empty() => format!(
+                "created {SERVICE_FILE}; check that MinIO has used the default key {key} so far"
+            ),
+            _ => format!("updated {SERVICE_FILE}"),
+        })
+    }
+}
+
+/// Names of the variables of an old file that a new file changes or lacks.
+struct Differences<'a> {
+    changed: Vec<&'a str>,
+    dropped: Vec<&'a str>,
+}
+
+impl<'a> Differences<'a> {
+    fn between(old_file: &'a WrittenEnvironment, new_file: &'a WrittenEnvironment) -> Self {
+        let new_values = new_file.values();
+        let mut changed = Vec::new();
+        let mut dropped = Vec::new();
+        for (name, value) in old_file.values() {
+            // The generated commands have a helper variable, which the application never sees.
+            if EnvironmentFile::is_local_variable(name) {
+                continue;
+            }
+            match new_values.get(name) {
+                None => dropped.push(name),
+                Some(new_value) if *new_value != value => changed.push(name),
+                Some(_) => {}
+            }
+        }
+        Self { changed, dropped }
+    }
+}
+
+/// Returns the names and the literal values of the generated variables in `service.env`.
+fn service_values<'a>(settings: &'a Settings<'_>) -> Vec<(&'a str, SecretString)> {
+    let file = &settings.file;
+    // Paths are joined with a slash below, because the service's system may differ from this one,
+    // and every system accepts slashes.
+    let directory = settings.service_directory.unwrap_or(file.directory);
+    let directory = directory.trim_end_matches('/');
+    let to_word = |text: &str| SecretString::new(shell_word(text));
+    let to_literal = |value| match value {
+        Value::Text(text) => Some(to_word(&text)),
+        Value::DefaultKey(name) => Some(to_word(name)),
+        Value::File(name) => Some(to_word(&format!("{directory}/{name}"))),
+        Value::ApiKey => Some(settings.api_key.to_text()),
+        Value::Unset => None,
+    };
+
+    let mut values = file
+        .variables()
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, to_literal(value)?)))
+        .collect::<Vec<_>>();
+    if let Some(path) = settings.service_directory {
+        values.push((DIRECTORY_VARIABLE, to_word(path)));
+    }
+    if !settings.endpoints.is_empty() {
+        values.push((ENDPOINTS_VARIABLE, to_word(&settings.endpoints.join(","))));
+    }
+    values
 }
 
 fn text_of(file: &WrittenEnvironment) -> &str {

@@ -29,8 +29,8 @@ pub(crate) enum AuditCommand {
                   $ kes audit search --outcome denied --json kes-cluster/node1"
 )]
 pub(crate) struct AuditSearchArgs {
-    /// Only this key (not an alias), also as the second key of a request; a final '*' matches any
-    /// rest
+    /// Only this key (not an alias), also where a request names two keys, as a re-encryption does;
+    /// a final '*' is a wildcard
     #[arg(long, value_name = "NAME", value_parser = parse_key)]
     pub(crate) key: Vec<String>,
     /// Only this application or policy, 'admin', login:MOUNT:ROLE, or 8 digits of an identity
@@ -39,7 +39,8 @@ pub(crate) struct AuditSearchArgs {
     /// Only this operation, such as decrypt, generate or policy/write
     #[arg(long, value_name = "NAME", value_parser = parse_operation)]
     pub(crate) operation: Vec<String>,
-    /// Only requests that were allowed, denied or failed, or failed changes whose result is unknown
+    /// Only this outcome: allowed, denied, failed, or unknown (a failed change that may have been
+    /// made)
     #[arg(long, value_name = "OUTCOME", value_parser = parse_outcome)]
     pub(crate) outcome: Vec<String>,
     /// Start of the period: an age in m (minutes), h, d, w or y, or a day or time in UTC such as

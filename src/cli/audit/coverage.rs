@@ -4,6 +4,9 @@
 //! fail. A *note* is only printed. Each server has its own audit log, so a former cluster member
 //! whose log was not searched is a gap too. Such members are known from the *history* in which each
 //! node records all members that it has seen.
+//!
+//! A server deletes the oldest files of its log. The missing records before the oldest remaining
+//! file are the log's *retention gap*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +19,20 @@ use super::searched_log::SearchedLog;
 /// that may have served during the queried period. `has_matches` says whether any record has
 /// matched.
 pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches: bool) {
-    // Without '--since', the period starts with the oldest record that still exists. If nothing has
-    // matched, deleted files remain a gap, because the wanted records may have been in them.
-    let since = match query.since {
-        None if has_matches => accept_retention(logs, query.until),
-        since => since,
-    };
+    // Without '--since', the user asks only for the records that still exist, so a retention gap is
+    // acceptable. But not if nothing has matched: the wanted records may have been deleted.
+    let mut since = query.since;
+    if since.is_none() && has_matches {
+        since = logs
+            .iter()
+            .filter_map(|log| end_of_retention_gap(log, query.until))
+            .min();
+        for log in &mut *logs {
+            if end_of_retention_gap(log, query.until).is_some() {
+                turn_retention_gap_into_note(log);
+            }
+        }
+    }
 
     report_copies(logs);
     for log in &mut *logs {
@@ -31,32 +42,23 @@ pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches
     logs.extend(former_members(logs, since));
 }
 
-/// Turns the gap before the oldest file of each log into a note, because a search without `--since`
-/// asks only for the records that still exist. Returns the earliest start of such a log, or `None`
-/// if no files were deleted.
-fn accept_retention(logs: &mut [SearchedLog], until: Option<i64>) -> Option<i64> {
-    let mut starts = Vec::new();
-    for log in logs {
-        let Some(start) = start_of(log) else {
-            continue;
-        };
-        // If the log starts after the period, all records of the period are lost. That stays a gap.
-        if until.is_some_and(|until| until < start) {
-            continue;
-        }
-        let Some(gap_index) = log.retention_gap.take() else {
-            continue;
-        };
+/// Returns the Unix time at which the retention gap of `log` ends. Returns `None` if the log has no
+/// such gap, or if the gap lasts beyond `until`, so that all records of the queried period are
+/// lost.
+fn end_of_retention_gap(log: &SearchedLog, until: Option<i64>) -> Option<i64> {
+    let start = start_of(log)?;
+    let starts_within_period = until.is_none_or(|until| start <= until);
+    (log.retention_gap.is_some() && starts_within_period).then_some(start)
+}
 
-        log.gaps.remove(gap_index);
+fn turn_retention_gap_into_note(log: &mut SearchedLog) {
+    if let Some(index_in_gaps) = log.retention_gap.take() {
+        log.gaps.remove(index_in_gaps);
         log.notes.push(format!(
             "its records before {}Z were deleted or moved",
             log.covered.first
         ));
-        starts.push(start);
     }
-
-    starts.into_iter().min()
 }
 
 /// Returns the Unix time of the oldest record, or `None` without records.
@@ -83,12 +85,13 @@ fn report_copies(logs: &mut [SearchedLog]) {
 fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
     /// Seconds that may pass during a node's first start between its first audit record and the
     /// beginning of its member history.
-    const START_SECONDS: i64 = 60;
+    const TOLERANCE_SECONDS: i64 = 60;
 
     let Some(history) = &log.server.history else {
         // A local file has no server, and thus no history either.
         let is_from_server = !log.server.log_id.is_empty();
         if is_from_server {
+            // A batch is one request with several operations.
             let note = "is starting, or runs an older release, which counts a batch as one use \
                         and notices fewer gaps";
             log.notes.push(note.to_owned());
@@ -104,11 +107,11 @@ fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
         "knows the former members only from {}",
         Timestamp::from_seconds(history.since)
     );
-    // A history that was lost is a gap. One that merely began later than the audit log is only a
-    // note, because the log itself records the removals of members from that time.
+    // A history that was lost is a gap. If the history merely begins later than the audit log, a
+    // note is enough: the log has a record for each member that was removed in between.
     if history.was_lost {
         log.gaps.push(text);
-    } else if start_of(log).is_some_and(|start| start + START_SECONDS < history.since) {
+    } else if start_of(log).is_some_and(|start| start + TOLERANCE_SECONDS < history.since) {
         log.notes.push(text);
     }
 }
@@ -116,50 +119,57 @@ fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
 /// Returns an entry for each node that may have served from `since` on, and is neither a member nor
 /// among the searched servers.
 fn former_members(logs: &[SearchedLog], since: Option<i64>) -> Vec<SearchedLog> {
-    let mut history_members = merged_histories(logs);
-
-    // A member that was removed before the histories began appears only in the audit record of its
-    // removal.
-    let mut removed_names = logs
-        .iter()
-        .filter(|log| !log.server.node.is_empty())
-        .flat_map(|log| &log.removed_members)
-        .collect::<BTreeSet<_>>();
-    removed_names.retain(|name| {
-        logs.iter().all(|log| log.server.node != **name)
-            && history_members.values().all(|member| member.name != **name)
-    });
-
-    // Keep only the members that were not searched, are no current members, and have not left
-    // before the period.
-    history_members.retain(|id, member| {
-        let is_listed =
-            |log: &SearchedLog| log.server.node_id == **id || log.server.members.contains_key(*id);
-        let has_left_before_period = member
-            .until
-            .zip(since)
-            .is_some_and(|(until, since)| until < since);
-        !logs.iter().any(is_listed) && !has_left_before_period
-    });
-
+    let history_members = merged_histories(logs);
     let missing_log = |name: &str, detail: &str| {
         SearchedLog::missing(
             name,
             &format!("was removed or replaced, and {detail}; search its directory"),
         )
     };
-    let logs_of_history_members =
-        history_members
-            .values()
-            .map(|member| match member.until.map(Timestamp::from_seconds) {
-                Some(time) => missing_log(&member.name, &format!("may have served until {time}")),
-                None => missing_log(&member.name, "may still serve"),
-            });
-    let logs_of_removed_names = removed_names
+    let logs_of_history_members = history_members
         .iter()
+        .filter(|(id, _)| !is_searched_or_current(id, logs))
+        .map(|(_, member)| member)
+        .filter(|member| may_have_served_since(member, since))
+        .map(|member| match member.until.map(Timestamp::from_seconds) {
+            Some(time) => missing_log(&member.name, &format!("may have served until {time}")),
+            None => missing_log(&member.name, "may still serve"),
+        });
+    let logs_of_removed_names = removed_before_histories(logs, &history_members)
+        .into_iter()
         .map(|name| missing_log(name, "was a member during the period"));
     logs_of_history_members
         .chain(logs_of_removed_names)
+        .collect()
+}
+
+/// Returns whether the log of the node `id` was searched, or the node is still a member. A current
+/// member without a result has its own gap already.
+fn is_searched_or_current(id: &str, logs: &[SearchedLog]) -> bool {
+    logs.iter()
+        .any(|log| log.server.node_id == id || log.server.members.contains_key(id))
+}
+
+fn may_have_served_since(member: &SeenMember, since: Option<i64>) -> bool {
+    match (since, member.until) {
+        (Some(since), Some(left_at)) => left_at >= since,
+        _ => true,
+    }
+}
+
+/// Returns the names of the unsearched members that were removed before the histories began. Only
+/// the audit records of their removals name them.
+fn removed_before_histories<'a>(
+    logs: &'a [SearchedLog],
+    history_members: &BTreeMap<&String, SeenMember>,
+) -> BTreeSet<&'a String> {
+    let is_from_cluster_node = |log: &&SearchedLog| !log.server.node.is_empty();
+    let is_searched = |name: &str| logs.iter().any(|log| log.server.node == name);
+    let is_in_history = |name: &str| history_members.values().any(|member| member.name == name);
+    logs.iter()
+        .filter(is_from_cluster_node)
+        .flat_map(|log| &log.removed_members)
+        .filter(|name| !is_searched(name.as_str()) && !is_in_history(name.as_str()))
         .collect()
 }
 

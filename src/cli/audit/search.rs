@@ -102,7 +102,8 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
 
     print_period(&query);
     if matches.is_empty && !args.key.is_empty() {
-        // The user may have given an alias, but '--key' takes the name of the key itself.
+        // The user may have given an alias. The note says that '--key' never matches an alias, and
+        // how to find the name of the key behind it.
         print_note(
             "'--key' matches no alias, but the name of its key, which 'kes access ls --key \
              alias/NAME' shows. Name a secret as MOUNT/PATH, without 'data/' or 'metadata/'",
@@ -116,8 +117,8 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         ));
     }
     if !args.paths.is_empty() {
-        // The result lacks the requests to other servers, and those outside the periods that the
-        // given logs cover.
+        // The note names two kinds of missing requests: those to other servers, and those that the
+        // searched servers have served before or after the periods that their logs cover.
         print_note(
             "only these logs were searched; other servers may have served too, and these ones \
              outside the times that their logs cover",

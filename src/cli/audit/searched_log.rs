@@ -68,8 +68,7 @@ impl SearchedLog {
                 return None;
             }
             None => {
-                // The stream has ended before the last part, after which it would not have been
-                // read again.
+                // The stream is dropped after its last part, so an end here is premature.
                 let gap = "the search has reached its time limit, or the server has stopped";
                 self.gaps.push(gap.to_owned());
                 return None;
@@ -222,8 +221,14 @@ async fn search_server(
     };
 
     let parts = stream::unfold(parts, async |mut parts| {
-        let part = await_response(async { parts.next().await.transpose() }).await;
-        Some((part.transpose()?, parts))
+        let response = await_response(async { parts.next().await.transpose() }).await;
+        match response {
+            Ok(Some(part)) => Some((Ok(part), parts)),
+            // The server has closed the stream.
+            Ok(None) => None,
+            // The server has failed or timed out.
+            Err(gap) => Some((Err(gap), parts)),
+        }
     });
     let mut log = SearchedLog {
         name: endpoint.to_owned(),

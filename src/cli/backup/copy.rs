@@ -16,7 +16,7 @@ use keswick_base::os::{image_volume, system};
 use crate::terminal::units::size;
 
 /// Start of the names of unfinished files.
-const TEMPORARY_NAME: &str = ".kes-backup";
+const TEMPORARY_PREFIX: &str = ".kes-backup";
 
 /// Time without a write after which an unfinished file belongs to no running job.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
@@ -69,7 +69,7 @@ fn is_abandoned(entry: &fs::DirEntry) -> bool {
     let name = entry.file_name();
     let suffix = name
         .to_str()
-        .and_then(|name| name.strip_prefix(TEMPORARY_NAME));
+        .and_then(|name| name.strip_prefix(TEMPORARY_PREFIX));
     let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
     let is_unfinished = suffix.is_some_and(|suffix| suffix.strip_suffix(".tmp").is_some());
     is_unfinished && age().is_some_and(|age| age > ABANDONED_AFTER)
@@ -79,9 +79,11 @@ fn is_abandoned(entry: &fs::DirEntry) -> bool {
 /// less free space than [`reserved_bytes`].
 pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
     let create = || {
-        // Create the file under a name that `is_abandoned` recognizes. It gets `path` in `finish`.
-        let temporary_path = path.with_file_name(TEMPORARY_NAME);
-        let mut file = OutputFile::create(&temporary_path, PRIVATE, IfExists::Fail)?;
+        // `OutputFile` appends a random number and `.tmp` to the prefix, so each job has its own
+        // file, which `is_abandoned` recognizes.
+        let prefix = path.with_file_name(TEMPORARY_PREFIX);
+        let mut file = OutputFile::create(&prefix, PRIVATE, IfExists::Fail)?;
+        // Choose the name to which `finish` renames the file. `IfExists::Fail` applies to it too.
         file.set_path(path.to_owned());
 
         // Ignore the error: some network file systems don't report their space.

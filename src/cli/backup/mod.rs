@@ -1,8 +1,9 @@
 //! `kes backup`, which copies the scheduled snapshots of a cluster into a folder.
 //!
 //! The nodes write and test the snapshots themselves. [`job`] only fetches them, until a member
-//! confirms that the folder's newest one has the cluster's keys and changes of access. With
-//! `--check`, [`check`] instead tests that the operator's archived root keys open that file.
+//! confirms that the newest snapshot in the folder contains the current keys, policies and
+//! identities. With `--check`, [`check`] instead tests that the operator's archived root keys open
+//! that snapshot.
 
 pub(crate) mod args;
 mod check;
@@ -68,7 +69,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
     let timeout = args
         .timeout
         .map_or(DEFAULT_TIMEOUT, |time| time.to_std().unwrap_or_default());
-    let mut job = Job::new(&client, folder, !args.json)?;
+    let mut job = Job::new(&client, folder, /* is_verbose */ !args.json)?;
     let success = with_progress("Copying the snapshots", Box::pin(job.run(timeout))).await?;
 
     if let Some(file) = &args.metrics {
@@ -83,7 +84,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
             "lag_seconds": success.lag,
             "keys_elsewhere": success.keys_elsewhere,
         });
-        output.print_json(&report, true)?;
+        output.print_json(&report, /* may_indent */ true)?;
     } else if output.terminal {
         let missing = match success.lag {
             0 => String::new(),

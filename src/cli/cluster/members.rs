@@ -26,7 +26,7 @@ use crate::terminal::progress::with_progress;
 use crate::unchecked::Unchecked;
 
 /// The next step for a cluster that grows from one node to three.
-pub(super) const THIRD_VOTER: &str =
+const THIRD_VOTER: &str =
     "add a third node next, because a cluster with two voters needs both of them";
 
 /// Arguments of `kes cluster remove`.
@@ -50,8 +50,11 @@ impl OwnDirectory {
     /// Returns the directory in `--directory` (`flag_path`), or else the default one, if it is
     /// known to belong to the cluster of `client`.
     ///
-    /// If that is not known, fails for a directory that the user has named. For the default
-    /// directory, returns `None`, and also warns unless it certainly belongs to another cluster.
+    /// Otherwise, the result depends on the directory:
+    ///
+    /// * The directory in `--directory` causes an error.
+    /// * A default directory of another cluster yields `None`.
+    /// * A default directory whose cluster is unknown yields `None` and a warning.
     pub(super) async fn find(
         flag_path: Option<&Path>,
         client: &Client,
@@ -74,7 +77,7 @@ impl OwnDirectory {
         match cluster {
             Ok(RunningCluster { status, .. }) => {
                 // Windows can't update the directory, so fail before the cluster is changed.
-                require_unix(loaded_directory::CHANGE)?;
+                require_unix(loaded_directory::WRITE_FEATURE)?;
                 Ok(Some(Self { path, status }))
             }
             Err(reason) if flag_path.is_some() => Err(Failure::UnknownCluster(reason)),
@@ -155,7 +158,7 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     // If the node was no member before this command, an earlier `kes cluster remove` has also taken
     // it off the lists in the directory of `kes init`. Add it there again.
     if let (None, Some(new)) = (before.member(name), after.member(name))
-        && require_unix(loaded_directory::CHANGE).is_ok()
+        && require_unix(loaded_directory::WRITE_FEATURE).is_ok()
         && let Some(directory) = OwnDirectory::find(None, &member).await?
     {
         directory.record_join(name, &new.address);
@@ -169,10 +172,10 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     let is_voter = after.member(name).is_some_and(|member| member.voter);
     let role = if is_voter { "voter" } else { "learner" };
 
-    warn_about_voters(&member, &[]).await;
+    warn_about_voters(&member, /* removed */ &[]).await;
     if json {
         let result = json!({ "name": name, "role": role, "replaced": is_replaced });
-        return Ok(output::json(&result, false)? + "\n");
+        return Ok(output::json(&result, /* indent */ false)? + "\n");
     }
 
     if !is_replaced {
@@ -258,9 +261,7 @@ fn warn_if_still_serving(member: &MemberStatus) {
 
 /// Warns on standard error if the cluster now has two voters, or voters at two sites. `removed`
 /// names the members that the command has just removed.
-///
-/// Always returns an empty string, which a request can pass on as its text for standard output.
-pub(super) async fn warn_about_voters(client: &Client, removed: &[&str]) -> String {
+pub(super) async fn warn_about_voters(client: &Client, removed: &[&str]) {
     let warn = || {
         print_labeled_error(
             "WARNING:",
@@ -271,15 +272,21 @@ pub(super) async fn warn_about_voters(client: &Client, removed: &[&str]) -> Stri
     };
 
     report_voters(client, removed, warn).await;
-    String::new()
+}
+
+/// Like [`warn_about_voters`], but for `kes cluster add`. Two voters are then a normal step on the
+/// way to three, and only get a note.
+pub(super) async fn advise_after_addition(client: &Client) {
+    report_voters(
+        client,
+        /* removed_names */ &[],
+        || print_note(THIRD_VOTER),
+    )
+    .await;
 }
 
 /// Warns if the cluster has voters at two sites, and calls `on_two_voters` if it has two voters.
-pub(super) async fn report_voters(
-    client: &Client,
-    removed_names: &[&str],
-    on_two_voters: impl FnOnce(),
-) {
+async fn report_voters(client: &Client, removed_names: &[&str], on_two_voters: impl FnOnce()) {
     // The responding node may still list the members that the command has just removed.
     let mut members = site::members_with_sites(client).await;
     members.retain(|member| !removed_names.contains(&member.name.as_str()));

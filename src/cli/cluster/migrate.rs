@@ -3,7 +3,7 @@
 use keswick_client::Client;
 use serde_json::json;
 
-use crate::failure::{Failure, OrFailure as _};
+use crate::failure::{Failure, NO_PREFIX, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, report_change};
 use crate::terminal::progress::with_progress;
 
@@ -11,7 +11,7 @@ use crate::terminal::progress::with_progress;
 pub(super) async fn run(client: &Client, step: &str, json: bool) -> Result<(), Failure> {
     let report = with_progress("Migrating", client.migrate(step))
         .await
-        .or_failure("")?;
+        .or_failure(NO_PREFIX)?;
     if !report.is_empty() {
         print_labeled_error("WARNING:", &report.to_string());
     }

@@ -35,7 +35,7 @@ use self::site::args::SiteCommand;
 use super::connect;
 use super::failure::Failure;
 use super::init::{add_node, save_id};
-use super::terminal::output::{Output, print_note, report_change};
+use super::terminal::output::{Output, report_change};
 use super::terminal::watch::watch;
 use super::{block_on, deploy, diagnose, loaded_directory};
 use args::{ClusterCommand, ServerCommandArgs};
@@ -58,7 +58,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
             let client = add_node::run(args).await?;
             // There is no client with `--files-only`, which doesn't change the members.
             if let Some(client) = client {
-                members::report_voters(&client, &[], || print_note(members::THIRD_VOTER)).await;
+                members::advise_after_addition(&client).await;
             }
             Ok(())
         }),
@@ -84,7 +84,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
 
 /// Names the feature that `command` needs and that Windows lacks. Returns `None` if the command
 /// runs everywhere, or if its arguments are invalid, which [`run`] reports.
-pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
+pub(crate) fn unix_only_feature(command: &ClusterCommand) -> Option<&'static str> {
     match Plan::from_command(command).ok()? {
         Plan::NewRootKey(_)
         | Plan::WrapRootKeys(_)
@@ -93,7 +93,9 @@ pub(crate) fn unix_function(command: &ClusterCommand) -> Option<&'static str> {
         Plan::Recover(_)
         | Plan::Site(SiteCommand::TakeOver(_) | SiteCommand::Rejoin(_))
         | Plan::Server(_, Request::Reset(..)) => Some("a node's data directory"),
-        Plan::Add(_) | Plan::SaveId(_) | Plan::DeployStep(_) => Some(loaded_directory::CHANGE),
+        Plan::Add(_) | Plan::SaveId(_) | Plan::DeployStep(_) => {
+            Some(loaded_directory::WRITE_FEATURE)
+        }
         Plan::Unseal(_)
         | Plan::NewJoinSecret(_)
         | Plan::Site(SiteCommand::Switch(_) | SiteCommand::EndTakeover(_))

@@ -37,7 +37,8 @@ pub(super) enum Request<'a> {
     },
     Demote(&'a str),
     TransferLeadership(&'a str),
-    /// Marks a key as essential: it also encrypts on a node that decrypts without a quorum.
+    /// Marks a key as essential. A node that is configured to serve without a quorum then normally
+    /// only decrypts. With an essential key, it also encrypts.
     AddEssentialKey(&'a str),
     RemoveEssentialKey {
         name: &'a str,
@@ -118,8 +119,7 @@ impl Request<'_> {
     /// Sends the request and returns the text to print. The text is empty if the request has a
     /// [`Self::confirmation`], or has printed its result already.
     ///
-    /// After a change of the members, `warn_about_voters` warns on standard error if the voters are
-    /// now at risk, and returns that empty text.
+    /// After a change of the members, warns on standard error if the voters are now at risk.
     pub(super) async fn perform(
         &self,
         client: &Client,
@@ -139,7 +139,8 @@ impl Request<'_> {
                 if let Some(directory) = directory {
                     directory.record_join(&request.name, &request.address);
                 }
-                Ok(warn_about_voters(client, &[]).await)
+                warn_about_voters(client, /* removed */ &[]).await;
+                Ok(String::new())
             }
             Self::Promote { name, force } => {
                 let context = format!("failed to promote member {}: ", quote(name));
@@ -147,12 +148,14 @@ impl Request<'_> {
                     .promote_member(name, *force)
                     .await
                     .or_failure(&context)?;
-                Ok(warn_about_voters(client, &[]).await)
+                warn_about_voters(client, /* removed */ &[]).await;
+                Ok(String::new())
             }
             Self::Demote(name) => {
                 let context = format!("failed to demote member {}: ", quote(name));
                 client.demote_member(name).await.or_failure(&context)?;
-                Ok(warn_about_voters(client, &[]).await)
+                warn_about_voters(client, /* removed */ &[]).await;
+                Ok(String::new())
             }
             Self::TransferLeadership(name) => {
                 let context = format!("failed to transfer leadership to {}: ", quote(name));
@@ -176,7 +179,8 @@ impl Request<'_> {
             }
             Self::Remove(removal) => {
                 remove(client, removal).await?;
-                Ok(warn_about_voters(client, &removal.names).await)
+                warn_about_voters(client, &removal.names).await;
+                Ok(String::new())
             }
             Self::Bootstrap => {
                 let bootstrapped = client.bootstrap_cluster().await;

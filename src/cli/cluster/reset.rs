@@ -15,13 +15,15 @@ use keswick_wire::cluster::ClusterHealth;
 use crate::failure::Failure;
 use crate::terminal::output::{print_note, print_stderr};
 
-/// Timeout for a server to confirm that the node was removed. No server may respond when the whole
-/// cluster is starting, because every node may be running this command.
+/// Timeout for a server to confirm that the node was removed. While the whole cluster starts, it is
+/// possible that no server responds, because every node may be running this command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Moves the data directory aside once a server has confirmed that the node was removed. Without
-/// confirmation, returns an error, or only prints a note if `if_removed` is set. Returns the new
-/// path, or `None` if nothing was moved.
+/// Moves the data directory aside once a server has confirmed that the node was removed. Returns
+/// the new path, or `None` if nothing was moved.
+///
+/// A missing confirmation is an error, unless `if_removed` is set. That is the flag `--if-removed`,
+/// with which the command keeps the directory and only prints the reason.
 pub(super) async fn run(
     client: &Client,
     path: &Path,
@@ -37,11 +39,14 @@ pub(super) async fn run(
         return Ok(None);
     };
 
+    // The error of `result` is a reason to keep the directory, which `if_removed` tolerates.
     let result = match ensure_removed(client, data.node_id()).await {
-        Ok(cluster_id) => data
-            .move_aside(&cluster_id)
-            .await?
-            .map_err(|error| error.to_string()),
+        Ok(cluster_id) => {
+            // A failure of the file system is always fatal. The inner error only says that the data
+            // may belong to another cluster.
+            let moved = data.move_aside(&cluster_id).await?;
+            moved.map_err(|foreign_data| foreign_data.to_string())
+        }
         Err(reason) => Err(reason),
     };
 

@@ -23,7 +23,7 @@ use crate::identity::IdentityError;
 use crate::loaded_directory;
 use crate::terminal::output::{Output, Style, print_labeled_error, print_note, print_warnings};
 use crate::terminal::progress::with_progress;
-use crate::unchecked::{OrReport as _, Unchecked};
+use crate::unchecked::Unchecked;
 
 /// Runs `kes cluster root-key new`. With `--config`, outputs the new key only in wrapped form.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
@@ -147,7 +147,7 @@ pub(super) fn print_wrapped(
 ) -> Result<(), Failure> {
     let lines: String = keys.iter().map(|key| key.to_text() + "\n").collect();
     if let Some(path) = out {
-        files::write_public(path, lines.as_bytes(), false)?;
+        files::write_public(path, lines.as_bytes(), /* replace */ false)?;
     }
 
     for key in keys {
@@ -158,7 +158,7 @@ pub(super) fn print_wrapped(
         return if json {
             output.print_json(
                 &serde_json::json!({ "wrapped_root_keys": lines.lines().collect::<Vec<_>>() }),
-                true,
+                /* may_indent */ true,
             )
         } else {
             output.print(&lines)
@@ -182,7 +182,7 @@ fn write_key_file(
     advice: Advice,
 ) -> Result<Zeroizing<String>, Failure> {
     let line = Zeroizing::new(format!("{}\n", key.expose()));
-    files::write_private(path, line.as_bytes(), false)?;
+    files::write_private(path, line.as_bytes(), /* replace */ false)?;
 
     let text = if output.terminal {
         format!(
@@ -225,16 +225,8 @@ pub(super) async fn rotate(
     .await
     .or_failure("failed to rotate the root key: ")?;
 
-    // Warn if the root keys in the directory of `kes init` differ from those of the nodes;
-    // `DifferenceKind::Secret` selects these warnings. The outer `Option` is `None` if the comparison has
-    // failed, and the inner one if the directory belongs to another cluster.
-    if let Some(directory) = directory
-        && let Some(Some(comparison)) = Comparison::with_client(&directory, client)
-            .await
-            .map_err(Unchecked::Unfinished)
-            .or_report("whether the directory has the new root key")
-    {
-        print_warnings(comparison.warnings(&[DifferenceKind::Secret]));
+    if let Some(directory) = directory {
+        warn_if_directory_differs(&directory, client).await;
     }
 
     let (store_config, force, json) = (None, false, false);
@@ -263,6 +255,19 @@ pub(super) async fn rotate(
          status' names no members with older records.\n",
         rows(output, &values)
     ))
+}
+
+/// Warns if the root keys or other secrets in the `directory` of `kes init` differ from those of
+/// the nodes.
+async fn warn_if_directory_differs(directory: &Path, client: &Client) {
+    match Comparison::with_client(directory, client).await {
+        Ok(Some(comparison)) => print_warnings(comparison.warnings(&[DifferenceKind::Secret])),
+        // The directory belongs to another cluster.
+        Ok(None) => {}
+        Err(reason) => {
+            Unchecked::Unfinished(reason).report("whether the directory has the new root key");
+        }
+    }
 }
 
 #[cfg(test)]

@@ -155,13 +155,21 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     warnings
 }
 
-/// Returns the ID of the lost cluster that is to be restored, if the user's directory of `kes init`
-/// has it: in the configurations of its nodes, or in the restore that `kes init` has planned. The
-/// ID selects the snapshot in a folder that has those of several clusters.
-fn kept_cluster_id() -> Option<String> {
-    let directory = loaded_directory::find(None).ok()??;
-    let id_of_planned_restore = || Some(Deployed::read(&directory).ok()?.restore?.cluster_id);
-    folder::cluster_id_of(&NodeConfig::read_all(&directory).ok()?).or_else(id_of_planned_restore)
+/// Returns the ID of the lost cluster that is to be restored, or `None` if the user's directory of
+/// `kes init` doesn't have it. The ID selects the snapshot in a folder that has those of several
+/// clusters.
+fn cluster_id_from_init_directory() -> Option<String> {
+    let directory = loaded_directory::find(/* explicit_path */ None)
+        .ok()
+        .flatten()?;
+    let configs = NodeConfig::read_all(&directory).ok()?;
+    if let Some(id) = folder::cluster_id_of(&configs) {
+        return Some(id);
+    }
+
+    // `kes init --snapshot` has recorded the ID together with the restore that it has planned.
+    let planned_restore = Deployed::read(&directory).ok()?.restore?;
+    Some(planned_restore.cluster_id)
 }
 
 /// Restores a snapshot file, or the newest one in a folder, and returns a summary of its content.
@@ -172,15 +180,17 @@ pub(super) async fn restore(
     args: &RestoreArgs,
 ) -> Result<String, Failure> {
     let object = BucketPath::object(argument, args.store.config.as_deref())?;
-    let path = &*folder::choose(argument, kept_cluster_id().as_deref())?;
+    let path = &*folder::choose(argument, cluster_id_from_init_directory().as_deref())?;
     // On a terminal, the summary at the end names the chosen file.
     if path != argument && !output.terminal {
         print_note(&format!("the newest snapshot is '{}'", path.display()));
     }
-    // A snapshot lacks the named admins and the marks of essential keys. `kes backup` records them
-    // beside its snapshots, and `commands` tells the user how to set them again. Read these records
-    // before the restore, because a running backup job adds one for the restored cluster.
-    let commands = names::commands_after_restore(path);
+
+    // A snapshot lacks the admins that `kes access grant` has created, and the list of the
+    // essential keys, which encrypt without a quorum. `kes backup` records both beside its
+    // snapshots. Read that record now, before a running backup job writes a newer one for the
+    // restored cluster.
+    let follow_up_advice = names::commands_after_restore(path);
 
     let start = Instant::now();
     let restoring = Box::pin(async {
@@ -202,7 +212,7 @@ pub(super) async fn restore(
     warn_of_missing_keys(client, &summary).await;
 
     if !output.terminal {
-        print_stderr(&commands);
+        print_stderr(&follow_up_advice);
         return json_text(output, &summary);
     }
 
@@ -212,8 +222,8 @@ pub(super) async fn restore(
         ("Identities", summary.identities.to_string()),
     ];
     Ok(format!(
-        "Restored '{}'\n{}{commands}Restart the object stores that use this cluster, if there are \
-         any.\n",
+        "Restored '{}'\n{}{follow_up_advice}Restart the object stores that use this cluster, if \
+         there are any.\n",
         path.display(),
         rows(output, &counts)
     ))

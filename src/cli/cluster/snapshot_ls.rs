@@ -20,7 +20,7 @@ use super::snapshot_bucket::BucketPath;
 use crate::args::positional::Arguments;
 use crate::connect::{self, Connection};
 use crate::diagnose::survey_failure;
-use crate::failure::{Failure, OrFailure as _};
+use crate::failure::{Failure, NO_PREFIX, OrFailure as _};
 use crate::terminal::output::{Output, print_stderr};
 use crate::terminal::time::format_in_local_zone;
 use crate::terminal::units::size;
@@ -114,7 +114,7 @@ impl File {
 
 /// Lists the snapshots of all clusters in a `folder` of a bucket.
 async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
-    let objects = folder.list().await.or_failure("")?;
+    let objects = folder.list().await.or_failure(NO_PREFIX)?;
     let files = objects
         .into_iter()
         .map(|(object, state)| File {
@@ -207,7 +207,7 @@ async fn survey_servers(
             Some(ClientError::Api { status: 404, .. }) | None => ClientError::NotClustered,
             Some(error) => error,
         };
-        return Err(error).or_failure("");
+        return Err(error).or_failure(NO_PREFIX);
     }
 
     let results = results
@@ -224,7 +224,7 @@ fn check_single_cluster(observations: &Observations<'_>) -> Result<(), Failure> 
         .values()
         .any(|report| report.name.is_empty())
     {
-        return Err(ClientError::NotClustered).or_failure("");
+        return Err(ClientError::NotClustered).or_failure(NO_PREFIX);
     }
 
     let cluster_ids = observations

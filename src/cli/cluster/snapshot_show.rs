@@ -49,8 +49,8 @@ struct Content<'a> {
 #[derive(Serialize)]
 struct ListedKey<'a> {
     name: &'a str,
-    /// `enabled`, `disabled`, `removed` or `added`. An `added` key is a removed key that has become
-    /// part of another key with the same name, which can now decrypt its ciphertexts.
+    /// `enabled`, `disabled`, `removed` or `added`. The state is `added` after
+    /// `kes key restore --add` has merged a removed key into the current key of the same name.
     state: &'static str,
     /// Number of the version that encrypts. If the entry is a secret of the key-value API (KV)
     /// instead of a key, the number of its highest version.
@@ -58,14 +58,43 @@ struct ListedKey<'a> {
     created_at: String,
 }
 
-/// Returns the root key file of a node in `./kes-cluster`, the default directory of `kes init`.
-/// Returns `None` if there is no such file, or if a configuration takes precedence: that of
-/// `--config`, or that of an installed node.
-fn key_of_directory(args: &SnapshotShowArgs) -> Option<PathBuf> {
-    if args.config.is_some() || Path::new(INSTALLED_CONFIG).exists() {
-        return None;
-    }
+/// Where the root keys come from: the key file if there is one, or else the configuration.
+struct RootKeySource<'a> {
+    key_file: Option<PathBuf>,
+    config: Option<&'a Path>,
+}
 
+impl<'a> RootKeySource<'a> {
+    /// Chooses the first of these sources: the flags, the configuration of an installed node, and
+    /// `./kes-cluster`.
+    fn choose(args: &'a SnapshotShowArgs) -> Self {
+        if args.key.is_some() || args.config.is_some() {
+            return Self {
+                key_file: args.key.clone(),
+                config: args.config.as_deref(),
+            };
+        }
+
+        let installed_config = Path::new(INSTALLED_CONFIG);
+        if !installed_config.exists()
+            && let Some(file) = key_of_default_directory()
+        {
+            return Self {
+                key_file: Some(file),
+                config: None,
+            };
+        }
+        // If this file is missing too, the error names it.
+        Self {
+            key_file: None,
+            config: Some(installed_config),
+        }
+    }
+}
+
+/// Returns the root key file of a node in `./kes-cluster`, the default directory of `kes init`, or
+/// `None` if there is no such file.
+fn key_of_default_directory() -> Option<PathBuf> {
     let nodes = NodeConfig::read_all(Path::new(DEFAULT_DIRECTORY)).ok()?;
     nodes
         .iter()
@@ -79,34 +108,27 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     let path = file(&mut arguments)?;
     arguments.finish()?;
 
-    // The root keys come from the first of these sources: `--key`, `--config`, the configuration of
-    // an installed node, and `./kes-cluster`.
-    let key = args.key.clone().or_else(|| key_of_directory(args));
-    let config = match args.config.as_deref() {
-        None if key.is_none() => Some(Path::new(INSTALLED_CONFIG)),
-        config => config,
-    };
-    let object = BucketPath::object(path, config)?;
+    let RootKeySource { key_file, config } = RootKeySource::choose(args);
+    // This is `None` if `path` is a local file, and not an `s3://` URL.
+    let bucket_object = BucketPath::object(path, config)?;
+    let not_opened = |reason: String| root_keys::not_opened(path, &reason);
 
     // Let Ctrl-C end the process, because reading the snapshot blocks a thread.
     block_on_without_ctrl_c_handler(async {
-        let keyring = open_root_keys(config, key.as_deref())
+        let keyring = open_root_keys(config, key_file.as_deref())
             .await
             .map_err(|error| match (&args.config, &args.key) {
                 (None, None) => format!("{error}; use '--config' or '--key'"),
                 _ => error.to_string(),
-            });
+            })
+            .map_err(not_opened)?;
 
         let activity = "Reading the snapshot";
-        let state = match (keyring, object) {
-            (Ok(keyring), Some(object)) => with_progress(activity, object.open(keyring)).await,
-            // Either `path` is a local file, or opening the root keys has failed. `and_then` passes
-            // that error on.
-            (keyring, _) => keyring.and_then(|keyring| {
-                with_blocking_progress(activity, || open_snapshot_file(path, keyring))
-            }),
+        let state = match bucket_object {
+            Some(object) => with_progress(activity, object.open(keyring)).await,
+            None => with_blocking_progress(activity, || open_snapshot_file(path, keyring)),
         };
-        let state = state.map_err(|reason| root_keys::not_opened(path, &reason))?;
+        let state = state.map_err(not_opened)?;
 
         warn_if_named_in_future(path);
 

@@ -1,4 +1,7 @@
 //! `kes cluster status`, which shows the state of a cluster as one member sees it.
+//!
+//! The cluster's *feature level* decides which formats the nodes may write. A *site* is the
+//! location of a node, in a cluster that spans several.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +12,7 @@ use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyS
 
 use super::args::StatusArgs;
 use super::{json_text, rows};
-use crate::failure::{Failure, OrFailure};
+use crate::failure::{Failure, NO_PREFIX, OrFailure};
 use crate::terminal::output::{Output, Style, json};
 use crate::wait::{NotYet, wait_until};
 
@@ -33,14 +36,14 @@ pub(super) async fn fetch(
             })
             .await?
         }
-        None => client.cluster_status().await.or_failure("")?,
+        None => client.cluster_status().await.or_failure(NO_PREFIX)?,
     };
 
     let output = output.with_color(args.color.color);
     // With `--watch`, each JSON document is one line.
     let is_watched = args.watch.interval().is_some();
     if args.call.json && is_watched {
-        Ok(json(&status, false)? + "\n")
+        Ok(json(&status, /* indent */ false)? + "\n")
     } else if args.call.json {
         json_text(&output, &status)
     } else {
@@ -52,12 +55,7 @@ pub(super) async fn fetch(
 async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     let status = client.cluster_status().await?;
     if status.health == ClusterHealth::Healthy && !status.cluster_id.is_empty() {
-        // The feature level decides which formats the nodes may write. A new cluster has level 0,
-        // and raises it a moment after it has formed. Wait for that if the next level is due, which
-        // means that no member, no setting (`held`) and no delay holds it back.
-        let next = &status.next_level;
-        let is_due = !next.is_none() && next.members.is_empty() && !next.held && next.seconds == 0;
-        return if status.level == Some(0) && is_due {
+        return if is_about_to_raise_first_level(&status) {
             Err(NotYet::Pending("it is enabling its features".to_owned()))
         } else {
             Ok(status)
@@ -81,6 +79,20 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     // A node that has not joined yet is a normal step of a start. The wait therefore shows
     // `progress`, and uses `state` only for the error after a timeout.
     Err(NotYet::Starting { progress, state })
+}
+
+/// Returns whether a new cluster, which starts at feature level 0, will raise its level in a
+/// moment. If something blocks the next level, waiting for it would be pointless.
+fn is_about_to_raise_first_level(status: &ClusterStatus) -> bool {
+    let next = &status.next_level;
+    if status.level != Some(0) || next.is_none() {
+        return false;
+    }
+
+    let waits_for_upgrades = !next.members.is_empty();
+    let waits_for_operator = next.held;
+    let waits_for_delay = next.seconds > 0;
+    !(waits_for_upgrades || waits_for_operator || waits_for_delay)
 }
 
 /// Formats the error that `--watch` shows when the status can't be fetched.
@@ -167,8 +179,9 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         ));
     }
 
-    // An essential key also encrypts on a node that decrypts without a quorum. A key is *ending* if
-    // it has lost that mark, but some members have yet to confirm the change.
+    // Without a quorum, a node can at most decrypt, except with the keys that are marked as
+    // essential. A key is *ending* if that mark was removed, but some members have yet to confirm
+    // the removal.
     let ending_keys = status
         .ending_essential_keys
         .iter()
@@ -184,7 +197,8 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
 
     rows.extend(site_texts(status).map(|text| ("Site", text)));
-    // Only a node that has a site and has lost the quorum reports up to when it has all changes.
+    // This is the time up to which the node's data is complete. It is only set if the node has a
+    // site and has lost the quorum.
     if !status.complete_as_of.is_empty() {
         rows.push(("Data", format!("complete as of {}", status.complete_as_of)));
     }
@@ -275,14 +289,14 @@ fn level_text(level: u64, status: &ClusterStatus) -> String {
 
     let condition = match (next.members.as_slice(), next.held) {
         ([], true) => "for 'kes cluster upgrade'".to_owned(),
-        ([], false) => format!("for {}", age(next.seconds)),
+        ([], false) => format!("for {}", hours_and_minutes(next.seconds)),
         (members, _) => format!("for release {} on {}", next.release, members.join(", ")),
     };
     format!("{level}; {} waits {condition}", next.level)
 }
 
 /// Formats a duration as hours and minutes, rounded up to a minute.
-fn age(seconds: u64) -> String {
+fn hours_and_minutes(seconds: u64) -> String {
     let minutes = seconds.div_ceil(60);
     match minutes / 60 {
         0 => format!("{minutes}m"),

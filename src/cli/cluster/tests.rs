@@ -395,11 +395,13 @@ async fn a_node_without_a_cluster_shows_no_cluster_details() {
 async fn changes_print_nothing_and_errors_name_the_operation() {
     let directory = tempfile::tempdir().expect("a directory");
     let save = format!("snapshot save {}/file", directory.path().display());
-    let lines = [
+    let member_changes = [
         ("join n4 h:7374", "failed to add member \"n4\": "),
         ("promote n4", "failed to promote member \"n4\": "),
         ("remove n4", "failed to remove member \"n4\": "),
         ("leave", "failed to leave the cluster: "),
+    ];
+    let other_commands = [
         ("root-key rotate", "failed to rotate the root key: "),
         (&save, "failed to save snapshot: "),
         (
@@ -410,7 +412,7 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
     ];
 
     let refusing_server = Server::start(|_, _| json(409, "{\"message\":\"not now\"}")).await;
-    for (line, context) in lines {
+    for (line, context) in member_changes.into_iter().chain(other_commands) {
         let line = format!("kes cluster {line}");
         let failure = run_and_capture(&line, &refusing_server, &PIPE)
             .await
@@ -419,7 +421,7 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
     }
 
     let accepting_server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
-    for (line, _) in &lines[..4] {
+    for (line, _) in member_changes {
         let line = format!("kes cluster {line}");
         assert_eq!(
             run_and_capture(&line, &accepting_server, &TERMINAL)
@@ -477,9 +479,12 @@ async fn results_are_printed_as_rows_or_as_json() {
         format!("kes cluster snapshot restore {file}"),
     );
 
-    for (line, terminal_text, pipe_text) in [
+    // Each run starts with `file_content` in the file. A save needs an empty file, because it
+    // replaces only that or a real snapshot, and the fake server's "sealed" is none.
+    for (line, file_content, terminal_text, pipe_text) in [
         (
             "kes cluster root-key rotate",
+            "",
             format!(
                 "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\n\
                  Older snapshots still need the former root key. Save a new one with 'kes cluster \
@@ -489,15 +494,17 @@ async fn results_are_printed_as_rows_or_as_json() {
         ),
         (
             &rotate,
+            "",
             format!(
                 "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nSaved 6.0B to '{file}'\n\
                  {KEEP_FORMER_KEY}"
             ),
             "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n",
         ),
-        (&save, format!("Saved 6.0B to '{file}'\n"), ""),
+        (&save, "", format!("Saved 6.0B to '{file}'\n"), ""),
         (
             &restore,
+            "sealed",
             format!(
                 "Restored '{file}'\n  Keys       3\n  Policies   2\n  Identities 1\n\
                  Restart the object stores that use this cluster, if there are any.\n"
@@ -505,10 +512,7 @@ async fn results_are_printed_as_rows_or_as_json() {
             "{\"keys\":3,\"policies\":2,\"identities\":1}\n",
         ),
     ] {
-        // The fake server's data is no real snapshot, so a second save wouldn't replace it.
-        let prepare = || {
-            std::fs::write(&file, if *line == restore { "sealed" } else { "" }).expect("written");
-        };
+        let prepare = || std::fs::write(&file, file_content).expect("written");
 
         prepare();
         let text = run_and_capture(line, &server, &plain_terminal).await;
@@ -534,26 +538,37 @@ async fn members_are_removed_in_order_and_if_exists_skips_missing_ones() {
             .map(|name| format!("POST /v1/cluster/remove/{name}"))
             .collect()
     };
+
     let failure = run_and_capture("kes cluster remove n5 n4 n3", &server, &PIPE).await;
     let expected = "failed to remove member \"n4\": member 'n4' not found";
     assert_eq!(failure, Err(expected.to_owned()));
     // Each command requests the status before its removals.
     assert_eq!(server.request_lines()[1..], lines(&["n5", "n4"]));
+
+    let earlier_count = server.request_lines().len();
     let line = "kes cluster remove --if-exists n5 n4 n3";
     assert_eq!(
         run_and_capture(line, &server, &PIPE).await.as_deref(),
         Ok("")
     );
-    assert_eq!(server.request_lines()[4..7], lines(&["n5", "n4", "n3"]));
+    let requests = server.request_lines();
+    let after_status = &requests[earlier_count + 1..];
+    assert!(
+        after_status.starts_with(&lines(&["n5", "n4", "n3"])),
+        "{requests:?}"
+    );
 }
 
-/// Returns a status response with the given `health`. It lists the node of `directory` as a member
-/// if `is_member` is set.
-fn status_for(directory: &Path, is_member: bool, health: &str) -> String {
-    let id = DataDir::open(directory)
-        .expect("a data directory")
-        .node_id();
-    let id = if is_member { id } else { id ^ 1 };
+/// Creates the data directory of a new node, and returns the node's ID.
+fn create_data_directory(path: &Path) -> u64 {
+    DataDir::open(path).expect("a data directory").node_id()
+}
+
+/// Returns a status response with the given `health`. It lists the node `node_id` as a member if
+/// `is_member` is set.
+fn status_for(node_id: u64, is_member: bool, health: &str) -> String {
+    let other_id = node_id.wrapping_add(1);
+    let id = if is_member { node_id } else { other_id };
     STATUS
         .replace("\"2f\"", &format!("\"{id:016x}\""))
         .replace("degraded", health)
@@ -578,13 +593,15 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
     );
     assert!(!directory.exists() && server.request_lines().is_empty());
 
+    // The data stays unless a server with a quorum confirms the removal.
+    let node_id = create_data_directory(&directory);
     for (is_member, health, reason) in [
         (true, "healthy", "'n1' is still a member of the cluster"),
         (false, "no quorum", "the cluster is 'no quorum'"),
         (false, "not a member", "the cluster is 'not a member'"),
         (false, "disk full", "the cluster is 'disk full'"),
     ] {
-        let status = status_for(&directory, is_member, health);
+        let status = status_for(node_id, is_member, health);
         let server = Server::start(move |_, _| json(200, &status)).await;
         let failure = run_and_capture(&line, &server, &PIPE)
             .await
@@ -599,6 +616,7 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
         assert!(has_data("data"), "{health}");
     }
 
+    // The data also stays if the server denies the request for the status.
     let refusing_server = Server::start(|_, _| json(403, "{\"message\":\"not allowed\"}")).await;
     let failure = run_and_capture(&line, &refusing_server, &PIPE)
         .await
@@ -611,11 +629,13 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
         Ok("")
     );
 
+    // After a confirmation, the data is moved, and doesn't replace data that was moved before.
     for (line, name) in [
         (&line, "data.removed"),
         (&line_if_removed, "data.removed-2"),
     ] {
-        let status = status_for(&directory, false, "healthy");
+        let node_id = create_data_directory(&directory);
+        let status = status_for(node_id, /* is_member */ false, "healthy");
         let server = Server::start(move |_, _| json(200, &status)).await;
         assert_eq!(
             run_and_capture(line, &server, &PIPE).await.as_deref(),
@@ -625,7 +645,8 @@ async fn only_the_data_of_a_removed_member_is_moved_aside() {
     }
 
     // The data directory of a running server must not be moved.
-    let status = status_for(&directory, false, "healthy");
+    let node_id = create_data_directory(&directory);
+    let status = status_for(node_id, /* is_member */ false, "healthy");
     let server = Server::start(move |_, _| json(200, &status)).await;
     let directory_lock = DataDir::open(&directory).expect("a data directory");
     let failure = run_and_capture(&line_if_removed, &server, &PIPE)

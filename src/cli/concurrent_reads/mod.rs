@@ -5,8 +5,8 @@
 //! make no further change after one has failed.
 //!
 //! A [`Pace`] decides when the next request may start. It slows down when the server reports an
-//! overload. It is *limited*, which means that it has a maximum rate from the start, if the
-//! requests reach an external keystore.
+//! overload. For requests that reach an external keystore, it also has a maximum rate from the
+//! start.
 
 pub(crate) mod keys;
 mod pace;
@@ -74,7 +74,7 @@ impl<'a> ConcurrentReads<'a> {
         read: impl AsyncFn(&'n str) -> Result<T, ClientError>,
         mut receive: impl AsyncFnMut(&'n str, Result<T, ClientError>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let in_flight_max = if self.pace.borrow().is_limited() {
+        let in_flight_max = if self.reaches_keystore() {
             KEYSTORE_IN_FLIGHT_MAX
         } else {
             IN_FLIGHT_MAX
@@ -93,6 +93,11 @@ impl<'a> ConcurrentReads<'a> {
             Ok(())
         };
         with_count(self.activity, &done, names.len(), receive_all).await
+    }
+
+    /// Returns whether the requests reach an external keystore. Only those have a maximum rate.
+    fn reaches_keystore(&self) -> bool {
+        self.pace.borrow().is_limited()
     }
 
     async fn read_with_retries<'n, T>(
@@ -127,11 +132,11 @@ impl<'a> ConcurrentReads<'a> {
         }
     }
 
-    /// Like [`Pace::try_start`], whose error is the time to try again, but first slows down if
-    /// there are new overload responses. They are taken from the client's counter, because the
-    /// client retries some requests by itself, and never returns those responses.
+    /// Returns `Ok` if a request may start now, and otherwise the time to try again.
     fn try_start(&self) -> Result<(), Instant> {
         let mut pace = self.pace.borrow_mut();
+        // Slow down after new overload responses. Use the client's counter, because the client
+        // retries some requests by itself, and so hides their responses.
         let overloads = self.client.overload_responses();
         let previous_overloads = self.seen_overloads.replace(overloads);
         if previous_overloads != overloads {
@@ -150,7 +155,7 @@ impl<'a> ConcurrentReads<'a> {
             _ => error.is_connection() && self.has_succeeded.get() && retries == 0,
         };
 
-        let pauses: &[u64] = if self.pace.borrow().is_limited() {
+        let pauses: &[u64] = if self.reaches_keystore() {
             &KEYSTORE_RETRY_PAUSES
         } else {
             &RETRY_PAUSES
@@ -179,6 +184,7 @@ mod tests {
     }
 
     /// Reads the names "0" to `count`. Returns the results up to the first error, and the duration.
+    /// A result is the name as a number, or the HTTP status of the error.
     async fn read_all(
         count: usize,
         read: impl AsyncFn(usize) -> Result<(), ClientError>,
@@ -195,9 +201,9 @@ mod tests {
         let began = Instant::now();
         let mut results = Vec::new();
         let receive = async |name, result: Result<(), ClientError>| {
-            let status = result.map_err(|error| error.status());
-            results.push(status.map(|()| number(name)));
-            status
+            let result = result.map_err(|error| error.status());
+            results.push(result.map(|()| number(name)));
+            result
         };
         let _ = ConcurrentReads::new(&client, "Reading")
             .for_each(&names, async |name| read(number(name)).await, receive)

@@ -157,11 +157,8 @@ impl Steps<'_> {
                 .map_err(NotYet::Pending)
         };
 
-        // The playbook runs this step after an earlier reload has returned `RESTART_NEEDED`. The
-        // node may have been stuck in its start then, unable to open its root key. Such a node
-        // notices a corrected `unseal` section by itself, so it may be running by now, and the
-        // quorum may depend on it. If that forbids a restart, a second reload may make the restart
-        // unnecessary, so try one before waiting.
+        // If a restart is not allowed now, try another reload before waiting. A node that was still
+        // starting at the first reload may have finished its start, and then needs no restart.
         let must_wait = Box::pin(check()).await.is_err();
         let has_reloaded = must_wait && matches!(self.reload(node).await, Ok(PROCEED));
         if has_reloaded {
@@ -186,8 +183,9 @@ impl Steps<'_> {
         Ok(self.nodes.confirm(node)?)
     }
 
-    /// Waits until `node` serves as a member again, and records that it uses its new files. A new
-    /// node has not joined the cluster yet, so it only has to respond.
+    /// Waits until `node` reports a quorum, and that all members on live hosts are healthy. Then
+    /// records that `node` uses its new files. A new node has not joined the cluster yet, so it
+    /// only has to respond.
     pub(super) async fn await_restart(&self, node: &NodeConfig) -> Result<(), Failure> {
         if Deployed::read(self.nodes.directory)?
             .node(&node.name())
@@ -199,10 +197,9 @@ impl Steps<'_> {
         let check_serves = async |client: &Client| {
             let (_, status) = client.find_member().await?;
             match unhealthy_members(&status, self.nodes.dead) {
+                Some(problems) => Err(NotYet::Pending(problems)),
                 None if status.has_quorum() => Ok(()),
-                // Either some members are unhealthy, or there is no quorum. In the latter case, the
-                // status may have a reason.
-                problem => Err(NotYet::Pending(problem.unwrap_or(status.problem))),
+                None => Err(NotYet::Pending(status.problem)),
             }
         };
         self.await_node(node, check_serves).await?;

@@ -177,49 +177,36 @@ pub(super) async fn run(
     let name = input.name.clone();
     let details = progress_details(&input);
 
-    let (sender, receiver) = oneshot::channel();
     // `end_of_input` is the main task's side of the handshake. It also completes if no handshake
     // takes place: at once for a regular file, or when the worker drops the input.
     let end_of_input = input.hold_back_end();
-    let result = async {
-        end_of_input.await;
-        receiver.await
-    };
 
     let has_output_file = output.is_some();
-    let work = move || {
-        let stream_result = if has_output_file {
-            // Sync on this thread, so that the main task can still react to a signal during a slow
-            // sync.
-            write_and_sync(&writer, || stream(input, &mut &writer))
-        } else {
-            stream(input, &mut &writer)
-        };
-        // Ignore the error: after a signal, the main task no longer waits for the result.
-        drop(sender.send(stream_result));
-    };
-
     let thread_failure = |source| Failure::System {
         what: "failed to process the file",
         source,
     };
-    // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
-    std::thread::Builder::new()
-        .spawn(work)
-        .map_err(thread_failure)?;
+    let result_receiver =
+        spawn_worker(input, writer, has_output_file, stream).map_err(thread_failure)?;
 
-    let completion = async {
+    let wait_for_worker = async {
+        let worker_finished = async {
+            end_of_input.await;
+            result_receiver.await
+        };
         // Don't draw the progress line into decrypted text on the same terminal.
         if !has_output_file && io::stdout().is_terminal() {
-            result.await
+            worker_finished.await
         } else {
-            with_progress_details(activity, details, result).await
+            with_progress_details(activity, details, worker_finished).await
         }
     };
     let stream_result = tokio::select! {
         biased;
         () = stop_signal => return Err(Failure::Interrupted { context: None }),
-        outcome = completion => outcome.map_err(|error| thread_failure(io::Error::other(error)))?,
+        received = wait_for_worker => {
+            received.map_err(|error| thread_failure(io::Error::other(error)))?
+        }
     };
 
     match stream_result {
@@ -230,6 +217,32 @@ pub(super) async fn run(
         Err(StreamError::Write(error)) => Err(write_failure(error)),
         Err(StreamError::Read(error)) => Err(failed("read", &name)(error).into()),
     }
+}
+
+/// Starts a thread that calls `stream`, and syncs `writer` if `must_sync` is set. Returns the
+/// receiver of the thread's result.
+fn spawn_worker(
+    input: Input,
+    writer: File,
+    must_sync: bool,
+    stream: impl FnOnce(Input, &mut &File) -> Result<(), StreamError> + Send + 'static,
+) -> io::Result<oneshot::Receiver<Result<(), StreamError>>> {
+    let (result_sender, result_receiver) = oneshot::channel();
+    let work = move || {
+        let stream_result = if must_sync {
+            // Sync on this thread, so that the main task can still react to a signal during a slow
+            // sync.
+            write_and_sync(&writer, || stream(input, &mut &writer))
+        } else {
+            stream(input, &mut &writer)
+        };
+        // Ignore the error: after a signal, the main task no longer waits for the result.
+        drop(result_sender.send(stream_result));
+    };
+
+    // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
+    std::thread::Builder::new().spawn(work)?;
+    Ok(result_receiver)
 }
 
 /// Calls `write`, and makes `file` durable. A second thread already syncs during the call, so that

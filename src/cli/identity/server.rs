@@ -9,7 +9,7 @@ use super::args::IdentityListArgs;
 use super::assignments;
 use crate::args::DescribeArgs;
 use crate::connect;
-use crate::failure::{Failure, OrFailure};
+use crate::failure::{Failure, NO_PREFIX, OrFailure};
 use crate::ls;
 use crate::terminal::output::{Output, Style};
 use crate::terminal::time;
@@ -19,14 +19,11 @@ const POLICY: Style = Style::rgb(0x00d1_bd2e);
 
 /// Runs `kes identity info`.
 pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
-    // Errors of the server are printed without a prefix.
-    const NO_CONTEXT: &str = "";
-
     let identity = match args.rest.as_slice() {
         [] => None,
         [identity] => Some(user_input::trim_input(identity)),
-        // `Failure::usage` would point to `kes policy ls --help`. Other errors of this command keep
-        // that wrong hint, because scripts match them. This error gives the right hint.
+        // For compatibility, the default hint of this command names the help of another command
+        // (see `MISPLACED_HINTS` in `args::usage`). This error sets the right hint itself.
         _ => {
             let hint = Some("kes identity info".to_owned());
             return Err(Failure::Usage {
@@ -42,7 +39,7 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
             let response = client
                 .describe_identity(identity)
                 .await
-                .or_failure(NO_CONTEXT)?;
+                .or_failure(NO_PREFIX)?;
             // Convert the response, so that both cases are printed alike. The response lacks the
             // rules of the policy, so `allow` and `deny` stay empty.
             SelfDescription {
@@ -55,7 +52,7 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
                 deny: Patterns::default(),
             }
         }
-        None => client.describe_self().await.or_failure(NO_CONTEXT)?,
+        None => client.describe_self().await.or_failure(NO_PREFIX)?,
     };
 
     let output = Output::detect().with_color(args.color.color);

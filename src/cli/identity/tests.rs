@@ -78,20 +78,24 @@ fn an_api_key_may_be_in_a_file() {
 
 #[test]
 fn a_terminal_gets_a_block_of_lines_of_equal_width() {
-    let text = new_api_key_text(&TERMINAL, &key())
-        .replace("\x1b[1m", "")
-        .replace("\x1b[0m", "");
+    const BOLD: &str = "\x1b[1m";
+    const RESET: &str = "\x1b[0m";
+
+    let styled = new_api_key_text(&TERMINAL, &key());
+    assert!(styled.contains(&format!("{BOLD}{IDENTITY}{RESET}")));
+
+    let text = styled.replace(BOLD, "").replace(RESET, "");
     let lines: Vec<&str> = text.split('\n').collect();
-    assert_eq!(lines.first(), Some(&""));
-    assert_eq!(lines[lines.len() - 2..], ["", ""]);
-    let width = lines[1].chars().count();
+    let ["", block @ .., "", ""] = lines.as_slice() else {
+        panic!("no empty lines around the block: {text:?}");
+    };
+    let width = block[0].chars().count();
     assert!(
-        lines[1..lines.len() - 2]
+        block
             .iter()
             .all(|line| line.starts_with(' ') && line.chars().count() == width)
     );
     assert!(text.contains(&format!("    {KEY}")) && text.contains(&format!("    {IDENTITY}")));
-    assert!(new_api_key_text(&TERMINAL, &key()).contains(&format!("\x1b[1m{IDENTITY}\x1b[0m")));
 }
 
 #[test]
@@ -167,6 +171,7 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
     let files = checked_files(&args).ok().flatten().expect("files");
     write_key_pair(&args, &files, &(&key()).into()).expect("written");
 
+    // For a private key, the command prints the API key instead of the identity.
     assert_eq!(
         computed_identity_text(&PIPE, &key_file).ok().as_deref(),
         Some(KEY)
@@ -182,6 +187,20 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
          only 'PRIVATE KEY'"
     );
     assert_eq!(message, Some(expected));
+}
+
+#[test]
+fn an_existing_key_or_certificate_is_not_overwritten() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [key_file, cert_file] = ["a.key", "a.crt"].map(|name| directory.path().join(name));
+    let line = format!(
+        "--key {} --cert {}",
+        key_file.display(),
+        cert_file.display()
+    );
+    let args = new_args(&line);
+    let files = checked_files(&args).ok().flatten().expect("files");
+    write_key_pair(&args, &files, &(&key()).into()).expect("written");
 
     let error = write_key_pair(&args, &files, &(&key()).into())
         .err()
@@ -190,6 +209,7 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
         error.as_deref(),
         Some("private key already exists. Use --force to overwrite it")
     );
+
     fs::remove_file(&key_file).expect("removed");
     let error = write_key_pair(&args, &files, &(&key()).into())
         .err()

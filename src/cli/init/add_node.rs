@@ -5,13 +5,16 @@
 //! can be repeated, so the node's files may already exist. Existing secrets are never replaced.
 //!
 //! A node is either *local* or a *service*. A local node runs on this machine from its folder in
-//! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
-//! the packages, and has no `home`.
+//! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
+//! .rpm package decides its paths, and has no `home`.
 //!
-//! The directory has two kinds of records besides the nodes' files. A *marker* in the folder of a
-//! node shows that it was removed from the cluster. [`Deployed`] tracks what Ansible has installed,
-//! and flags a service as `is_new` until it has joined. The *authority* is the directory's own CA.
-//! The directory's *lists* are the files that enumerate the nodes, such as `admin.env`.
+//! Besides the files of each node, the directory has:
+//!
+//! * a *marker* in the folder of each node that was removed from the cluster,
+//! * [`Deployed`], which tracks what Ansible has installed, and flags a service as `is_new` until
+//!   it has joined,
+//! * the *authority*, which is the directory's own CA, and
+//! * the *lists*, which are the files that enumerate the nodes, such as `admin.env`.
 
 mod node_files;
 mod placement;
@@ -31,7 +34,7 @@ use keswick_deployment::directory::layout::PlannedNode;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{RunningCluster, Verification};
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
-use keswick_wire::cluster::{ClusterStatus, JoinRequest};
+use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus};
 
 use self::node_files::{add_to_lists, new_config, served_names, write_node};
 use self::placement::plan;
@@ -61,81 +64,123 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(150);
 pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let name = parse_node_name(args)?;
 
+    // A removed node may have joined again without an update of the directory. Correct the
+    // directory first, so that the steps below see all members.
     loaded_directory::add_rejoined_to_lists(&args.directory).await;
-    let mut nodes = NodeConfig::read_all(&args.directory)?;
-    // The configuration of the node to add, if its files exist already.
-    let existing = NodeConfig::find(&args.directory, name)?;
-    let node = plan(name, args, existing.as_ref(), &nodes)?;
-    let request = JoinRequest {
-        name: existing.as_ref().map_or(name.to_owned(), NodeConfig::name),
-        address: existing
-            .as_ref()
-            .and_then(NodeConfig::cluster_address)
-            .unwrap_or_else(|| cluster_address(&node)),
-        learner: args.learner,
-    };
+    let mut configs = NodeConfig::read_all(&args.directory)?;
+    // This is `Some` if the files of the node exist already.
+    let existing_config = NodeConfig::find(&args.directory, name)?;
+    let planned = plan(name, args, existing_config.as_ref(), &configs)?;
+    let request = join_request(args, name, &planned, existing_config.as_ref());
 
     // `read_all` skips the nodes that are marked as removed. If such a node is being added again,
     // include it, so that its files are compared with the cluster too.
-    if !nodes.iter().any(|other| other.directory.ends_with(name)) {
-        nodes.extend(existing.clone());
+    if !configs.iter().any(|other| other.directory.ends_with(name)) {
+        configs.extend(existing_config.clone());
     }
     let client = if args.files_only {
         None
     } else {
         Some(connect::connect(&args.connection)?.client)
     };
-    let comparison = compare(&args.directory, &nodes, client.as_ref()).await?;
-    // This is `None` if the cluster could not be queried, which only `--files-only` tolerates.
-    let status = comparison
-        .cluster
-        .as_ref()
-        .ok()
-        .map(|cluster| &cluster.status);
+    let comparison = compare(&args.directory, &configs, client.as_ref()).await?;
+    let status = cluster_status(&comparison);
     if let Some(status) = status {
-        check_members(status, &request, &nodes)?;
+        check_members(status, &request, &configs)?;
     }
 
-    if let Some(existing) = &existing {
-        check_differences(&comparison, &node, Model::Itself(existing))?;
-        check_rights(existing, &nodes, &comparison)?;
-    } else {
-        let member = nodes.iter().find(|other| is_member(other, &comparison));
-        let model = member.unwrap_or(&nodes[0]);
-        check_differences(&comparison, &node, Model::Other(model))?;
-        let config = new_config(args, &node, model, status)?;
-        write_node(&args.directory, &node, model, config, &nodes)?;
-    }
-
-    let config = NodeConfig::read(args.directory.join(name))?;
-    if existing.is_some() {
-        renew_rejected_certificate(args, &node, &config, nodes)?;
-    }
-    let clients_need_certificate = add_to_lists(args, &config, &node, status)?;
-    root_key_report::print(&[config]);
+    let written_config = match &existing_config {
+        Some(config) => reuse_files(args, name, &planned, config, configs, &comparison)?,
+        None => create_files(args, name, &planned, &configs, &comparison)?,
+    };
+    let clients_need_certificate = add_to_lists(args, &written_config, &planned, status)?;
+    root_key_report::print(&[written_config]);
 
     let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
     print_steps(
         args,
-        &start_instructions(&node, &directory, args.files_only),
+        &start_instructions(&planned, &directory, args.files_only),
     )?;
-    let Some(client) = client else {
-        print_result(args, &request)?;
-        return Ok(None);
-    };
-
-    join_when_running(&client, &node, &request).await?;
-    if is_service(&node) {
-        Deployed::edit(&args.directory, |deployed| {
-            deployed.node(&request.name).is_new = false;
-        })?;
+    if let Some(client) = &client {
+        join_when_running(client, &planned, &request).await?;
+        if is_service(&planned) {
+            Deployed::edit(&args.directory, |deployed| {
+                deployed.node(&request.name).is_new = false;
+            })?;
+        }
+        print_steps(
+            args,
+            &next_steps(&planned, &directory, clients_need_certificate),
+        )?;
     }
-    print_steps(
-        args,
-        &next_steps(&node, &directory, clients_need_certificate),
-    )?;
     print_result(args, &request)?;
-    Ok(Some(client))
+    Ok(client)
+}
+
+/// Returns the request that adds the node in the folder `name`. An `existing` configuration decides
+/// the node's name and address.
+fn join_request(
+    args: &AddArgs,
+    name: &str,
+    node: &PlannedNode,
+    existing: Option<&NodeConfig>,
+) -> JoinRequest {
+    JoinRequest {
+        name: existing.map_or(name.to_owned(), NodeConfig::name),
+        address: existing
+            .and_then(NodeConfig::cluster_address)
+            .unwrap_or_else(|| cluster_address(node)),
+        learner: args.learner,
+    }
+}
+
+/// Returns the status of the cluster, or `None` if it could not be queried, which only
+/// `--files-only` tolerates.
+fn cluster_status(comparison: &Comparison) -> Option<&ClusterStatus> {
+    comparison
+        .cluster
+        .as_ref()
+        .ok()
+        .map(|cluster| &cluster.status)
+}
+
+/// Writes the files of `node` into the new folder `name`, and returns its configuration. `configs`
+/// are those of the other nodes, of which a directory has at least one.
+fn create_files(
+    args: &AddArgs,
+    name: &str,
+    node: &PlannedNode,
+    configs: &[NodeConfig],
+    comparison: &Comparison,
+) -> Result<NodeConfig, Failure> {
+    // Prefer a current member as the model, because its files can be compared with the cluster.
+    let model = configs
+        .iter()
+        .find(|other| is_member(other, comparison))
+        .unwrap_or(&configs[0]);
+    check_differences(comparison, node, Model::Other(model))?;
+
+    let config = new_config(args, node, model, cluster_status(comparison))?;
+    write_node(&args.directory, node, model, config, configs)?;
+    Ok(NodeConfig::read(args.directory.join(name))?)
+}
+
+/// Checks the `existing` files of `node` in the folder `name`, renews its certificate if needed,
+/// and returns its configuration.
+fn reuse_files(
+    args: &AddArgs,
+    name: &str,
+    node: &PlannedNode,
+    existing: &NodeConfig,
+    all_configs: Vec<NodeConfig>,
+    comparison: &Comparison,
+) -> Result<NodeConfig, Failure> {
+    check_differences(comparison, node, Model::Itself(existing))?;
+    check_rights(existing, &all_configs, comparison)?;
+
+    let config = NodeConfig::read(args.directory.join(name))?;
+    renew_rejected_certificate(args, node, &config, all_configs)?;
+    Ok(config)
 }
 
 fn parse_node_name(args: &AddArgs) -> Result<&str, Failure> {
@@ -171,8 +216,8 @@ enum Model<'a> {
     Other(&'a NodeConfig),
 }
 
-/// Fails if the directory differs from the running cluster in something that the added `node` would
-/// inherit from its `model`. Warns of other differences.
+/// Fails if the directory differs from the running cluster in something that would affect the added
+/// `node`, which runs with the files of `model`. Warns of other differences.
 fn check_differences(
     comparison: &Comparison,
     node: &PlannedNode,
@@ -182,20 +227,20 @@ fn check_differences(
         Model::Itself(config) => (config.name(), false),
         Model::Other(config) => (config.name(), true),
     };
-    let is_inherited = |difference: DifferenceKind, affected_node: &str| match difference {
-        // The admin's identity, the root keys or the join secrets differ.
+    let is_fatal = |difference: DifferenceKind, affected_node: &str| match difference {
+        // Fatal if the model has another admin, other root keys or other join secrets.
         DifferenceKind::Admin | DifferenceKind::Secret => affected_node == model_name,
-        // Another setting differs, or a name in the certificate. That is accepted in existing
-        // files, which the operator may have adjusted after `--files-only`.
+        // Other settings, and the names in the certificate, are fatal only if they would be copied.
+        // In existing files, the operator may have changed them on purpose.
         DifferenceKind::Setting | DifferenceKind::ServedName => {
             affected_node == model_name && is_copied
         }
-        // The cluster's authority was replaced, but not in this copy of the directory. Don't set up
-        // a service from such an outdated copy.
+        // Fatal for a service: the cluster's authority was replaced, but not in this copy of the
+        // directory.
         DifferenceKind::Authority => is_service(node),
         _ => false,
     };
-    comparison.refuse(is_inherited)?;
+    comparison.refuse(is_fatal)?;
 
     // Warn of members that the directory lacks or marks as removed, and of different settings.
     print_warnings(comparison.warnings(&[
@@ -204,6 +249,7 @@ fn check_differences(
         DifferenceKind::Setting,
     ]));
     if is_service(node) {
+        // Warn if the cluster has not reported its members or their settings.
         print_warnings(comparison.warning_if_incomplete());
     }
     Ok(())
@@ -318,7 +364,9 @@ fn check_members(
     for member in &status.members {
         let has_same_name = member.name == request.name;
         let has_same_address = member.address == request.address;
-        if has_same_name != has_same_address {
+        let would_move_member = has_same_name && !has_same_address;
+        let would_take_address = has_same_address && !has_same_name;
+        if would_move_member || would_take_address {
             return Err(refused(&format!(
                 "the cluster already has a member {} at {}",
                 quote(&member.name),
@@ -326,18 +374,23 @@ fn check_members(
             )));
         }
 
-        let has_site =
-            |node: &NodeConfig| node.name() == member.name && node.get("cluster.site").is_some();
-        if member.site.is_empty() && nodes.iter().any(has_site) {
-            let warning = format!(
-                "the cluster does not know the site of {} yet; that needs a restart with its \
-                 'cluster.site'",
-                member.name
-            );
-            print_labeled_error("WARNING:", &warning);
-        }
+        warn_if_site_is_unknown(member, nodes);
     }
     Ok(())
+}
+
+/// Warns if `member` has a site in its configuration among `nodes`, but doesn't report one.
+fn warn_if_site_is_unknown(member: &MemberStatus, nodes: &[NodeConfig]) {
+    let has_site =
+        |node: &NodeConfig| node.name() == member.name && node.get("cluster.site").is_some();
+    if member.site.is_empty() && nodes.iter().any(has_site) {
+        let warning = format!(
+            "the cluster does not know the site of {} yet; that needs a restart with its \
+             'cluster.site'",
+            member.name
+        );
+        print_labeled_error("WARNING:", &warning);
+    }
 }
 
 /// Returns how to start `node`. `directory` is quoted for a shell.

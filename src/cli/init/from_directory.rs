@@ -6,8 +6,8 @@
 //! [`NewDirectory`] collects all files in memory, and writes them at the end.
 //!
 //! A node is either *local* or a *service*. A local node runs on this machine from its folder in
-//! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
-//! the packages, and has no `home`.
+//! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
+//! .rpm package decides its paths, and has no `home`.
 //!
 //! The *authority* is the directory's own CA, which signs the certificates of the nodes. Clients
 //! trust the certificates in `servers.crt`.
@@ -68,7 +68,7 @@ pub(super) fn prepare(
     let nodes = layout::plan_like(&args.layout(), directory, &former_nodes)
         .map_err(|message| Failure::usage("kes init", message))?;
 
-    // Whether the names or addresses of the nodes differ from the former ones.
+    // Whether the name or the address of any node has changed.
     let has_moved = !nodes
         .iter()
         .map(|node| (&node.name, node.url()))
@@ -84,17 +84,7 @@ pub(super) fn prepare(
         warnings: Vec::new(),
     };
 
-    // Names that stay in `cluster.members`. A node that has not moved keeps its `cluster.name`,
-    // which may differ from the name of its folder.
-    let mut members: Vec<_> = nodes.iter().map(|node| node.name.clone()).collect();
-    if !has_moved {
-        members.extend(
-            configs
-                .iter()
-                .filter_map(|config| config.get("cluster.name")),
-        );
-    }
-
+    let member_names = retained_member_names(&nodes, &configs, has_moved);
     let mut has_postponed_settings = false;
     for (index, node) in nodes.iter().enumerate() {
         let model_index = model_index(node, index, &former_nodes);
@@ -112,7 +102,7 @@ pub(super) fn prepare(
         if has_moved {
             move_addresses(&mut config, node, &nodes)?;
         }
-        config.retain_members(|name| members.iter().any(|member| member == name))?;
+        config.retain_members(|name| member_names.iter().any(|member| member == name))?;
         allow_empty_start(&mut config)?;
 
         has_postponed_settings |= config.text.expose().contains(POSTPONED_MARKER);
@@ -136,6 +126,25 @@ pub(super) fn prepare(
         has_postponed_settings,
         snapshot,
     })
+}
+
+/// Returns the names that stay in `cluster.members`: the folder names of the new `nodes`. If the
+/// cluster has not moved, the kept `configs` keep their `cluster.name`, which may differ from the
+/// folder's name, so those names stay too.
+fn retained_member_names(
+    nodes: &[PlannedNode],
+    configs: &[NodeConfig],
+    has_moved: bool,
+) -> Vec<String> {
+    let mut names: Vec<_> = nodes.iter().map(|node| node.name.clone()).collect();
+    if !has_moved {
+        names.extend(
+            configs
+                .iter()
+                .filter_map(|config| config.get("cluster.name")),
+        );
+    }
+    names
 }
 
 /// Returns the hosts of the `former_nodes` on which none of the new `nodes` runs.
@@ -349,8 +358,14 @@ impl NewDirectory<'_> {
         Ok(config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))?)
     }
 
-    /// Returns the private key and the certificate chain for `node`: the former ones from the
-    /// folder of `config`, or new ones. Without an authority, a new certificate is self-signed.
+    /// Returns the private key and the certificate chain for `node`. The former certificate is in
+    /// the folder of `config`, and the first matching case applies:
+    ///
+    /// 1. The authority has signed the former certificate: it signs a new one.
+    /// 2. Clients accept the former certificate for the new host: the former key pair is kept.
+    /// 3. The former certificate is from the operator's CA, or there is no authority: the node gets
+    ///    a self-signed certificate.
+    /// 4. Otherwise, the authority signs a new certificate, with a warning.
     fn keep_or_issue_key_pair(
         &mut self,
         config: &NodeConfig,

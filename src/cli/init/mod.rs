@@ -2,8 +2,9 @@
 //! `kes cluster save-id` and `kes cert renew` change these files later.
 //!
 //! A node is either *local* or a *service*. A local node runs on this machine from its folder in
-//! the directory, whose path is its `home`. A service runs on a host of its own, with the paths of
-//! the packages, and has no `home`. All nodes of a directory are of the same kind.
+//! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
+//! .rpm package decides its paths, and has no `home`. All nodes of a directory are of the same
+//! kind.
 //!
 //! The *root key* encrypts all keys and snapshots of the cluster. The *authority* is the
 //! directory's own CA, which signs the certificates of the nodes. With `--from` or `--snapshot`,
@@ -52,9 +53,14 @@ use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::failure::Failure;
 use super::identity::{IdentityError, api_key_line};
-use super::terminal::output::{Output, print_warnings, with_warnings};
+use super::terminal::output::{Output, print_note, print_warnings, with_warnings};
 
 pub(crate) const ROOT_KEY_FILE: &str = "root.key";
+
+/// End of the instructions for a directory that reuses a root key, but nothing else.
+const NEW_CREDENTIALS_NOTE: &str = "\nThe admin and the certificates are new, so existing \
+                                    clients reject this cluster. To keep them, use '--from' \
+                                    instead.\n";
 
 /// Runs `kes init`.
 pub(crate) fn run(args: &InitArgs) -> Result<(), Failure> {
@@ -90,7 +96,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         )));
     }
 
-    let root_key = args
+    let given_root_key = args
         .root_key
         .as_deref()
         .map(|path| RootKeyFile::read("--root-key", path))
@@ -102,65 +108,88 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     // `--from` names the operator's copy of the lost cluster's directory. Its secrets and settings
     // are reused, instead of generating new ones below.
     if let Some(kept_directory) = &args.from {
-        let prepared = from_directory::prepare(args, kept_directory, directory, root_key.as_ref())?;
+        let prepared =
+            from_directory::prepare(args, kept_directory, directory, given_root_key.as_ref())?;
         root_key_report::print(&NodeConfig::read_all(&root)?);
         return Ok(restore_instructions(
             &prepared,
             &quoted_directory,
-            root_key.is_some(),
+            given_root_key.is_some(),
         ));
     }
 
-    let note = if root_key.is_some() {
-        "\nThe admin and the certificates are new, so existing clients reject this cluster. To \
-         keep them, use '--from' instead.\n"
+    // Without `--root-key`, there is no `--snapshot` either, and the cluster is entirely new.
+    let Some(root_key) = given_root_key else {
+        write_directory(args, &root, directory, &nodes, &generate_root_key()?)?;
+        return Ok(instructions(&nodes, &quoted_directory));
+    };
+
+    let text = if let Some(snapshot_path) = &args.snapshot {
+        let prepared = prepare_restore(args, snapshot_path, &root, directory, nodes, &root_key)?;
+        restore_instructions(&prepared, &quoted_directory, /* has_given_key */ true)
     } else {
-        ""
+        write_directory(args, &root, directory, &nodes, &root_key)?;
+        instructions(&nodes, &quoted_directory)
     };
+    Ok(text + NEW_CREDENTIALS_NOTE)
+}
 
-    let mut root_key = match root_key {
-        Some(text) => text,
-        None => {
-            let key = RootKey::generate().map_err(IdentityError::from)?;
-            SecretString::new([key.to_text().expose(), "\n"].concat())
-        }
-    };
+/// Returns the content of a file with a new root key.
+fn generate_root_key() -> Result<SecretString, Failure> {
+    let key = RootKey::generate().map_err(IdentityError::from)?;
+    Ok(SecretString::new([key.to_text().expose(), "\n"].concat()))
+}
 
-    let mut restore = None;
-    if let Some(path) = &args.snapshot {
-        let mut snapshot = ChosenSnapshot::new(path, None)?;
-        // Check that the root key opens the snapshot.
-        root_key = snapshot.fit(&root_key, None)?;
-        restore = snapshot.plan()?;
-    }
+/// Writes a directory like [`write_directory`], and records in it that its cluster waits for the
+/// restore of the snapshot at `snapshot_path`.
+fn prepare_restore(
+    args: &InitArgs,
+    snapshot_path: &Path,
+    root: &Path,
+    directory: &str,
+    nodes: Vec<PlannedNode>,
+    root_key: &SecretString,
+) -> Result<Prepared, Failure> {
+    let mut snapshot = ChosenSnapshot::new(snapshot_path, /* kept_id */ None)?;
+    // `fit` checks that the root key opens the snapshot, and returns the key file for the nodes.
+    let key_file = snapshot.fit(root_key, /* kept_directory */ None)?;
+    // This is `None` if the Ansible playbook can't use the snapshot, such as one from a pipe.
+    let planned_restore = snapshot.plan()?;
 
+    write_directory(args, root, directory, &nodes, &key_file)?;
+    let recorded_path = planned_restore.as_ref().map(|restore| restore.file.clone());
+    await_restore(root, &nodes, planned_restore)?;
+    Ok(Prepared {
+        nodes,
+        has_postponed_settings: false,
+        snapshot: recorded_path,
+    })
+}
+
+/// Writes the files of a cluster with a new admin and new certificates into `root`. `directory` is
+/// the same path as text.
+fn write_directory(
+    args: &InitArgs,
+    root: &Path,
+    directory: &str,
+    nodes: &[PlannedNode],
+    root_key: &SecretString,
+) -> Result<(), Failure> {
     files::create_tree(
-        &directories(&root, &nodes),
-        &generate(&nodes, directory, &root_key, args.audit)?,
+        &directories(root, nodes),
+        &generate(nodes, directory, root_key, args.audit)?,
     )?;
-    make_certificates_public(&root);
+    make_certificates_public(root);
     // Write the inventory, which lists the hosts for Ansible.
-    print_warnings(inventory::update(&root, None));
+    print_warnings(inventory::update(root, None));
 
-    root_key_report::print(&NodeConfig::read_all(&root)?);
+    root_key_report::print(&NodeConfig::read_all(root)?);
     if !args.audit {
-        crate::terminal::output::print_note(
+        print_note(
             "the audit log is off; use 'kes init --audit', or see 'Turn it on' in operate/audit.md",
         );
     }
-    if args.snapshot.is_none() {
-        return Ok(instructions(&nodes, &quoted_directory) + note);
-    }
-
-    let snapshot = restore.as_ref().map(|restore| restore.file.clone());
-    await_restore(&root, &nodes, restore)?;
-    let prepared = Prepared {
-        nodes,
-        has_postponed_settings: false,
-        snapshot,
-    };
-    // Without `--from`, `--snapshot` requires `--root-key`, so the root key was given.
-    Ok(restore_instructions(&prepared, &quoted_directory, true) + note)
+    Ok(())
 }
 
 /// Returns the directories that have to be created for the `nodes` in `root`, parents first.

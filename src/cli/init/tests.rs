@@ -150,15 +150,17 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     };
 
     init(&path("old"), &["a,b,c"]).expect("files");
-    // Add a cluster ID and a section `keys`, which must be disabled, and a secret, which must move.
-    let extra_settings = format!(
-        "  id: '{:032}'\n  join_secret:\n    file: /etc/kes/join.secret\nkeys:\n  \
-         - name: ${{UNSET}}\n",
-        7
-    );
+    // The restore must comment out `id` and `keys`, and must copy the file of the join secret. The
+    // unset variable must not keep it from reading the configuration.
+    let extra_settings = "  id: '00000000000000000000000000000007'
+  join_secret:
+    file: /etc/kes/join.secret
+keys:
+  - name: ${UNSET}
+";
     fs::write(
         path("old/node1/config.yml"),
-        read("old/node1/config.yml") + &extra_settings,
+        read("old/node1/config.yml") + extra_settings,
     )
     .expect("written");
     fs::write(path("old/node1/join.secret"), "secret").expect("written");
@@ -192,6 +194,7 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     assert!(is_valid_for("d"));
     assert!(!is_valid_for("e"));
 
+    // Without the kept root key, the command fails instead of generating a new one.
     fs::remove_file(path("old/node1/root.key")).expect("removed");
     assert!(
         restore("third", "d").is_err_and(|error| error.contains("--root-key"))

@@ -373,7 +373,8 @@ pub(crate) struct KeyVersionChangeArgs {
 /// Arguments of `kes key version restore`.
 #[derive(Args)]
 pub(crate) struct KeyVersionRestoreArgs {
-    /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
+    /// ID of the removed key that has the version, if 'kes key restore --add' has added that key to
+    /// this one; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
     #[command(flatten)]
@@ -385,7 +386,8 @@ pub(crate) struct KeyVersionRestoreArgs {
 pub(crate) struct KeyVersionPurgeArgs {
     #[command(flatten)]
     pub(crate) question: YesFlag,
-    /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
+    /// ID of the removed key that has the version, if 'kes key restore --add' has added that key to
+    /// this one; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
     #[command(flatten)]
@@ -405,8 +407,8 @@ pub(crate) struct YesFlag {
 /// The `--skip-member-check` flag, shared by the purge commands.
 #[derive(Args)]
 pub(crate) struct MemberCheckFlag {
-    /// Purge even if a member has not confirmed the removal; data its clients encrypted since then
-    /// is lost
+    /// Purge even if a member has not confirmed the removal. Any data that this member has
+    /// encrypted with the key since the removal is lost
     #[arg(long)]
     pub(crate) skip_member_check: bool,
 }

@@ -39,7 +39,7 @@ pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
     let ciphertext = client.encrypt(name, message.expose(), &context).await;
     let bytes = message.expose().len() + context.len();
     let ciphertext = explain_size(ciphertext, bytes, MESSAGE_BYTES_MAX)
-        .or_failure(&use_context("encrypt message", name))?;
+        .or_failure(&failure_prefix("encrypt message", name))?;
     print_values(&args.keys, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn hmac(args: &KeyHmacArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.keys.connection)?.client;
     let hmac = client.hmac(name, message.expose()).await;
     let hmac = explain_size(hmac, message.expose().len(), MESSAGE_BYTES_MAX)
-        .or_failure(&use_context("compute HMAC", name))?;
+        .or_failure(&failure_prefix("compute HMAC", name))?;
     print_values(&args.keys, &[("hmac", &base64::encode(&hmac))])
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn decrypt(
         ciphertext.len() + context.len(),
         CIPHERTEXT_BYTES_MAX,
     )
-    .or_failure(&use_context("decrypt ciphertext", name))?;
+    .or_failure(&failure_prefix("decrypt ciphertext", name))?;
 
     match out {
         Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(plaintext.expose()),
@@ -91,7 +91,7 @@ pub(super) async fn rewrap(args: &KeyCipherArgs) -> Result<(), Failure> {
         ciphertext.len() + context.len(),
         CIPHERTEXT_BYTES_MAX,
     )
-    .or_failure(&use_context("rewrap ciphertext", name))?;
+    .or_failure(&failure_prefix("rewrap ciphertext", name))?;
     print_values(&args.keys, &[("ciphertext", &base64::encode(&ciphertext))])
 }
 
@@ -106,7 +106,7 @@ pub(super) async fn dek(args: &KeyDekArgs) -> Result<(), Failure> {
     let key = client
         .generate_key(name, &context)
         .await
-        .or_failure(&use_context("derive key", name))?;
+        .or_failure(&failure_prefix("derive key", name))?;
 
     print_values(
         &args.keys,
@@ -125,8 +125,8 @@ pub(super) fn message(
     if let Some(file) = &input.file {
         arguments.finish()?;
         if input_file::is_standard_input(file) {
-            // Only check the stream: this fails if it is closed, or if a shell may have changed its
-            // bytes.
+            // Only check the stream: this fails if it is closed. On Windows, it also fails for a
+            // pipe, because PowerShell may convert the bytes in a pipe to text.
             system::binary_input().map_err(files::failed("open", Path::new("standard input")))?;
         }
         return Ok(files::read_input(file)?);
@@ -204,7 +204,7 @@ fn explain_size<T, E>(result: Result<T, E>, bytes: usize, limit: usize) -> Resul
 
 /// Returns the start of the error message for a failed `action`. Only a terminal gets the key's
 /// name, because scripts may match the message.
-fn use_context(action: &str, name: &str) -> String {
+fn failure_prefix(action: &str, name: &str) -> String {
     if io::stderr().is_terminal() {
         format!("failed to {action} with {}: ", quote(name))
     } else {

@@ -379,8 +379,9 @@ async fn node_reports(client: &Client) -> Result<NodeReports, Unchecked> {
     })
 }
 
-/// Prints a warning if a node has rejected requests for version `number` of the key `name` in the
-/// last hour.
+/// Prints a warning if clients have requested version `number` of the key `name` in the last hour.
+/// A version that can be purged is unusable already, so each such request has failed, and the nodes
+/// report it as a problem of its client.
 async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
     const QUESTION: &str = "whether clients still request this version";
 
@@ -391,10 +392,8 @@ async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
         reason.report(QUESTION);
     }
 
-    let clients = nodes
-        .reports
-        .iter()
-        .flat_map(|report| &report.clients)
+    let problems = nodes.reports.iter().flat_map(|report| &report.clients);
+    let clients = problems
         .filter(|problem| problem.version == Some(number) && problem.keys.contains(name))
         .map(|problem| escape_for_display(&problem.client))
         .collect::<BTreeSet<_>>();
@@ -460,26 +459,45 @@ async fn confirm_removal(
     name: &str,
     may_be_default_key: bool,
 ) -> Result<bool, Failure> {
-    let mut must_ask = may_be_default_key;
-    let last_use = match client.describe_key_with_versions(name).await {
+    let description = match client.describe_key_with_versions(name).await {
         // The server will reject the removal, so a question would be pointless.
         Ok(key) if key.deletion_protected => return Ok(true),
-        Ok(key) => key.last_use.filter(|last| is_recent(&last.at)),
         // The removal will report the same error.
         Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(true),
-        // The removal may still succeed.
-        Err(error) => {
-            let reason = Unchecked::from(error);
-            reason.report("when the key was last used");
-            // Prompt if the request has failed or timed out, but not if this identity or server can
-            // never run the check.
-            must_ask |= reason.is_unfinished();
-            None
-        }
+        description => description.map_err(Unchecked::from),
     };
-    let usage_reason = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
+    // This is true after a failure or a timeout, but not if this identity or server can never
+    // describe the key.
+    let has_check_failed = description.as_ref().is_err_and(Unchecked::is_unfinished);
 
-    let finality_reason = match client.deleted_keys_page(name).await {
+    let usage = description
+        .or_report("when the key was last used")
+        .and_then(usage_reason);
+    let finality = finality_reason(client, name).await;
+    let reasons = [usage.as_deref(), finality]
+        .into_iter()
+        .flatten()
+        .collect::<Vec<_>>();
+
+    let question = if !reasons.is_empty() {
+        format!("Key {} {}. Remove it?", quote(name), reasons.join(", and "))
+    } else if may_be_default_key || has_check_failed {
+        format!("Remove key {}?", quote(name))
+    } else {
+        return Ok(true);
+    };
+    prompt_yes_no(&question).await
+}
+
+/// Describes the last use of `key`, or returns `None` if it was not used recently.
+fn usage_reason(key: KeyDescription) -> Option<String> {
+    let last_use = key.last_use.filter(|last| is_recent(&last.at))?;
+    Some(format!("was last used {}", last_use_text(Some(&last_use))))
+}
+
+/// Says that the removal of the key `name` may be final, or returns `None` if it can be undone.
+async fn finality_reason(client: &Client, name: &str) -> Option<&'static str> {
+    match client.deleted_keys_page(name).await {
         // `keep_hours` is the time for which the server keeps removed keys.
         Ok(page) => (page.keep_hours == Some(0)).then_some("cannot be restored afterwards"),
         // The keystore or this server version doesn't keep removed keys.
@@ -487,24 +505,6 @@ async fn confirm_removal(
             Some("cannot be restored afterwards")
         }
         Err(_) => Some("may not be restorable afterwards"),
-    };
-
-    let reasons = usage_reason
-        .as_deref()
-        .into_iter()
-        .chain(finality_reason)
-        .collect::<Vec<_>>();
-    if reasons.is_empty() && must_ask {
-        prompt_yes_no(&format!("Remove key {}?", quote(name))).await
-    } else if reasons.is_empty() {
-        Ok(true)
-    } else {
-        prompt_yes_no(&format!(
-            "Key {} {}. Remove it?",
-            quote(name),
-            reasons.join(", and ")
-        ))
-        .await
     }
 }
 

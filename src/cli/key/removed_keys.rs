@@ -54,12 +54,55 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
         skip_member_check: false,
     };
 
-    match client.restore_key(name, &request).await {
+    send_restore_request(&client, name, &request, &context).await?;
+
+    let new_name = args.to.as_deref().unwrap_or(name);
+    let quoted_name = quote(new_name);
+    let line = if args.add {
+        format!("Key {quoted_name} now also decrypts the data of the removed key")
+    } else {
+        format!("Restored key {quoted_name}")
+    };
+    let result = json!({ "name": new_name, "id": request.id, "added": args.add });
+    report_change(
+        args.keys.json,
+        &format!("{line}. {RESTART_ADVICE}"),
+        &result,
+    )?;
+
+    if args.add && is_from_vault(&client, name).await {
+        print_note(
+            "the imported key alone decides whether 'context' is required or ignored, and only one \
+             of the two keys verifies HMACs; see 'Conflicts' in deploy/from-vault.md",
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether the key `name` was imported from Vault. Reports a failed lookup, and then
+/// returns `false`.
+async fn is_from_vault(client: &Client, name: &str) -> bool {
+    client
+        .describe_key_with_versions(name)
+        .await
+        .or_report("whether the key is from Vault")
+        .is_some_and(|key| key.imported.is_some())
+}
+
+/// Sends `request`, and adds advice to the errors that other flags would avoid. Error messages
+/// start with `context`.
+async fn send_restore_request(
+    client: &Client,
+    name: &str,
+    request: &RestoreOrPurgeRequest,
+    context: &str,
+) -> Result<(), Failure> {
+    match client.restore_key(name, request).await {
         // If the client has retried the request, an earlier attempt may have restored the key and
         // so caused one of the errors below. Their advice would then be wrong.
-        Err(error) if error.is_result_unknown() => Err(error).or_failure(&context),
-        Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
-            let message = if is_signing_key(&client, name).await {
+        Err(error) if error.is_result_unknown() => Err(error).or_failure(context),
+        Err(error) if error.is_api(400, KEY_EXISTS) && request.to.is_none() => {
+            let message = if is_signing_key(client, name).await {
                 "there is another key of this name. Remove that one, and restore the other with \
                  --id, or use --as to restore the removed key under another name"
             } else {
@@ -69,43 +112,13 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
             };
             Err(Failure::Refused(format!("{context}{message}")))
         }
-        Err(error) if error.is_api(404, KEY_NOT_FOUND) && args.add => {
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) && request.add => {
             Err(Failure::Refused(format!(
                 "{context}{error}: '--add' needs a current key of this name. To bring the removed \
                  key back, leave it out"
             )))
         }
-        response => {
-            response.or_failure(&context)?;
-            let new_name = args.to.as_deref().unwrap_or(name);
-            let quoted_name = quote(new_name);
-            let line = if args.add {
-                format!("Key {quoted_name} now also decrypts the data of the removed key")
-            } else {
-                format!("Restored key {quoted_name}")
-            };
-            let result = json!({ "name": new_name, "id": request.id, "added": args.add });
-            report_change(
-                args.keys.json,
-                &format!("{line}. {RESTART_ADVICE}"),
-                &result,
-            )?;
-
-            if args.add
-                && client
-                    .describe_key_with_versions(name)
-                    .await
-                    .or_report("whether the key is from Vault")
-                    .is_some_and(|key| key.imported.is_some())
-            {
-                print_note(
-                    "the imported key alone decides whether 'context' is required or ignored, and \
-                     only one of the two keys verifies HMACs; see 'Conflicts' in \
-                     deploy/from-vault.md",
-                );
-            }
-            Ok(())
-        }
+        response => response.or_failure(context),
     }
 }
 
@@ -125,6 +138,8 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     )
     .await;
     if id.is_err() {
+        // The key may be past restoring, but still on the nodes' disks. Erase it from there, and
+        // fail nevertheless, because the name may also be mistyped.
         erase_if_already_deleted(&client, name).await;
     }
     let id = id?;
@@ -185,13 +200,12 @@ pub(crate) fn report_purge(
     Ok(())
 }
 
-/// Starts the erasure of deleted keys from the disks, unless a removed key has the name `name`.
+/// Makes the nodes erase deleted keys from their disks now, in case the key `name` is among them.
+/// Does nothing if that key is still listed as removed.
 ///
-/// A key is not listed as removed if its retention period has expired, or if it was deleted without
-/// a retention period ("at once" in the message). It still stays on the nodes' disks until a
-/// scheduled erasure, so a purge of its name starts that erasure early. The purge fails
-/// nevertheless, because the name may also be mistyped. Errors are ignored here, because the caller
-/// already has one to report.
+/// A key that is past its retention period, or never had one ("deleted at once"), is no longer
+/// listed, but stays on the disks until the next scheduled erasure. Errors are ignored, because the
+/// caller already has one to report.
 async fn erase_if_already_deleted(client: &Client, name: &str) {
     let Ok(removed) = client.deleted_keys(name).await else {
         return;
@@ -200,10 +214,11 @@ async fn erase_if_already_deleted(client: &Client, name: &str) {
         return;
     }
 
-    let status = client.cluster_status().await;
-    if status.is_ok_and(|status| status.erasure_in_hours.is_some())
-        && client.erase_deleted_keys().await.is_ok()
-    {
+    let is_erasure_scheduled = client
+        .cluster_status()
+        .await
+        .is_ok_and(|status| status.erasure_in_hours.is_some());
+    if is_erasure_scheduled && client.erase_deleted_keys().await.is_ok() {
         print_stderr(
             "The nodes now erase all keys that have expired or were deleted at once; \
              'kes cluster status' shows what is left\n",
@@ -246,26 +261,27 @@ pub(super) async fn resolve_deleted_key_id(
     let is_match = |deleted: &&DeletedKeyDescription| {
         deleted.name == name && id.is_none_or(|id| deleted.id.starts_with(id))
     };
-    let matches: Vec<_> = deleted.iter().filter(is_match).collect();
 
-    // A removed key that has been merged into the current key has no purge time.
-    let mut candidates: Vec<_> = matches
+    // A key that has been added to the current key has no purge time.
+    let (restorable, added): (Vec<_>, Vec<_>) = deleted
         .iter()
-        .filter(|deleted| deleted.purge_in_hours.is_some())
-        .copied()
-        .collect();
-    if candidates.is_empty()
-        && let Some(added) = matches.first()
+        .filter(is_match)
+        .partition(|key| key.purge_in_hours.is_some());
+    if restorable.is_empty()
+        && !with_added
+        && let Some(key) = added.first()
     {
-        if !with_added {
-            return Err(Failure::Refused(format!(
-                "{context}the removed key {} is part of the current key, and cannot be restored or \
-                 purged on its own",
-                escape_for_display(shortest_unique_id(added, &matches))
-            )));
-        }
-        candidates = matches;
+        return Err(Failure::Refused(format!(
+            "{context}the removed key {} is part of the current key, and cannot be restored or \
+             purged on its own",
+            escape_for_display(shortest_unique_id(key, &added))
+        )));
     }
+    let candidates = if restorable.is_empty() {
+        added
+    } else {
+        restorable
+    };
 
     match candidates.as_slice() {
         [] => Err(Failure::Refused(format!(

@@ -6,7 +6,7 @@ use keswick_wire::log_level::{LogLevels, ModuleLevel, ModuleLevelOverride};
 
 use crate::args::{LogLevelArgs, duration};
 use crate::connect;
-use crate::failure::{Failure, OrFailure};
+use crate::failure::{Failure, NO_PREFIX, OrFailure};
 use crate::terminal::output::Output;
 
 const COMMAND: &str = "kes log level";
@@ -22,7 +22,7 @@ pub(crate) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
 
     let mut levels = LogLevels::default();
     for change in &changes {
-        levels = client.log_level(change).await.or_failure("")?;
+        levels = client.log_level(change).await.or_failure(NO_PREFIX)?;
     }
 
     let output = Output::detect();

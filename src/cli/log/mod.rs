@@ -15,7 +15,7 @@ use keswick_wire::log::AuditEvent;
 
 use super::args::{LogArgs, LogCommand, duration};
 use super::connect;
-use super::failure::{Failure, OrFailure};
+use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::output::{Output, Style, print_labeled_error, print_stderr};
 use super::terminal::time;
 
@@ -120,7 +120,7 @@ impl EventPrinter<'_> {
     async fn follow_errors(&self, client: &Client, server: &str) -> Result<(), Failure> {
         let mut events = client.error_log().await.or_failure(CONTEXT)?;
         while let Some(event) = events.next().await {
-            let event = event.or_failure("")?;
+            let event = event.or_failure(NO_PREFIX)?;
             warn_if_lost(event.lost, server);
             if self.args.json {
                 self.print_json(&event.to_line())?;
@@ -149,7 +149,7 @@ impl EventPrinter<'_> {
         }
 
         while let Some(event) = events.next().await {
-            let event = event.or_failure("")?;
+            let event = event.or_failure(NO_PREFIX)?;
             warn_if_lost(event.lost, server);
             if self.args.json {
                 self.print_json(&event.to_client_line())?;

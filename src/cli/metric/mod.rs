@@ -12,7 +12,7 @@ use super::args::{MetricArgs, duration};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style};
-use super::terminal::units::{size, usage};
+use super::terminal::units::{amount_or_unknown, size};
 
 const OK: Style = Style::rgb(0x0000_fe00).bold();
 const CLIENT_ERROR: Style = Style::rgb(0x00fe_de00).bold();
@@ -88,7 +88,7 @@ async fn sample_repeatedly(
             ))?;
             previous = Some((sample, now));
         } else {
-            output.print_json(&sample, false)?;
+            output.print_json(&sample, /* may_indent */ false)?;
         }
     }
 }
@@ -245,27 +245,32 @@ fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
 
     let requests = "Request    OK [2xx]       Err [4xx]       Err [5xx]      Req/s        Latency";
     let system = "System       UpTime            Heap           Stack       CPUs        Threads";
+
     // Round to whole milliseconds.
-    let rounded_nanos = (sample.mean_latency() + 500_000) / 1_000_000 * 1_000_000;
-    format!(
-        "\n{}\n{}{frequency:11.2}{:>15}\n{}\n\n{}\n{:>19}{:>16}{:>16}{:>11}{:>15}\n\n",
+    let latency = duration::format((sample.mean_latency() + 500_000) / 1_000_000 * 1_000_000);
+    let uptime = duration::format(sample.kes_system_up_time);
+    let heap = amount_or_unknown(sample.kes_system_mem_heap_used, size);
+    let stack = amount_or_unknown(sample.kes_system_mem_stack_used, size);
+    let cpus = sample.kes_system_num_cpu_used;
+    let threads = amount_or_unknown(sample.kes_system_num_threads, |count| count.to_string());
+
+    let lines: [String; TABLE_LINES] = [
+        String::new(),
         output.paint(Style::HEADING, requests),
-        numbers.concat(),
-        duration::format(rounded_nanos),
+        format!("{}{frequency:11.2}{latency:>15}", numbers.concat()),
         shares.concat(),
+        String::new(),
         output.paint(Style::HEADING, system),
-        duration::format(sample.kes_system_up_time),
-        usage(sample.kes_system_mem_heap_used, size),
-        usage(sample.kes_system_mem_stack_used, size),
-        sample.kes_system_num_cpu_used,
-        usage(sample.kes_system_num_threads, |count| count.to_string()),
-    )
+        format!("{uptime:>19}{heap:>16}{stack:>16}{cpus:>11}{threads:>15}"),
+        String::new(),
+    ];
+    lines.join("\n") + "\n"
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::terminal::output::ColorSupport;
+    use crate::terminal::output::{ColorSupport, json};
 
     const TEXT: &str = "\
 # HELP kes_http_request_success Number of requests.
@@ -305,7 +310,7 @@ something_else 5
 
     #[test]
     fn an_empty_sample_has_every_member() {
-        let text = crate::terminal::output::json(&Sample::default(), false).expect("JSON");
+        let text = json(&Sample::default(), /* indent */ false).expect("JSON");
         assert!(text.starts_with("{\"kes_http_request_success\":0,\"kes_http_request_error\":0,"));
         assert!(text.contains("\"kes_http_response_time\":{},\"kes_system_up_time\":0,"));
         assert_eq!(Sample::default().mean_latency(), 0);

@@ -30,16 +30,16 @@ pub(crate) enum MigrateError {
     /// A keystore operation on one key failed.
     #[error("key '{name}': {source}")]
     Key { name: String, source: StoreError },
-    /// The keystore cannot be listed.
+    /// An operation on a whole keystore failed, such as listing or closing it.
     #[error(transparent)]
-    List(StoreError),
+    Store(StoreError),
     /// All keys were copied, but the target is still marked as incomplete.
     #[error(
         "all keys were copied, but the entry '{note}', which marks the target as incomplete, could \
          not be removed: {0}; run this again with '--merge', or remove that entry",
         note = KeyName::INCOMPLETE
     )]
-    Note(StoreError),
+    RemoveMark(StoreError),
     /// The target lacks a key at the end of the migration.
     #[error(
         "key '{0}' is not in the target: it was created in the source, or lost in the target, \

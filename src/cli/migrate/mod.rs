@@ -101,15 +101,16 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
         waiter: QuotaWaiter::default(),
     };
 
-    let result = migration.run_with_progress(&output, !args.json).await;
-    // Close both keystores even if the migration has failed. `MigrateError::List` passes a keystore
-    // error on unchanged, so it also serves for operations other than listing.
-    from.close().await.map_err(MigrateError::List)?;
-    to.close().await.map_err(MigrateError::List)?;
+    let result = migration
+        .run_with_progress(&output, /* shows_progress */ !args.json)
+        .await;
+    // Close the keystores before a failure of the migration ends the command.
+    from.close().await.map_err(MigrateError::Store)?;
+    to.close().await.map_err(MigrateError::Store)?;
     result?;
 
     if args.json {
-        output.print_json(&summary_json(&migration), true)?;
+        output.print_json(&summary_json(&migration), /* may_indent */ true)?;
     } else {
         output.print(&summary(&migration))?;
     }
@@ -190,55 +191,68 @@ impl Migration<'_> {
         if copies_all_keys {
             self.call(|| mark_incomplete(self.to, self.from))
                 .await
-                .map_err(MigrateError::List)?;
+                .map_err(MigrateError::Store)?;
         }
 
         let names = self.names().await?;
         let first_listing: HashSet<String> = names.iter().cloned().collect();
-        // Record the names that the target can't tell apart, so that `--force` never replaces the
-        // copy of one source key with another source key. `insert` returns false for a repeated
-        // name.
         if self.to.properties().ignores_case {
-            let mut lowercase_names = HashSet::new();
-            let collisions = names
-                .iter()
-                .map(|name| name.to_ascii_lowercase())
-                .filter(|name| !lowercase_names.insert(name.clone()));
-            self.colliding_names.borrow_mut().extend(collisions);
+            self.record_case_collisions(&names);
         }
         self.copy_all(names).await?;
 
-        // Some keystores list a new key only after a delay. Wait for that long, in short steps so
-        // that Ctrl-C is noticed, and then copy the keys that have appeared.
+        // Some keystores list a new key only after a delay. Copy the keys that appear by then.
         if self.waits && !self.from.properties().listing_lag.is_zero() {
-            let mut remaining_time = self.from.properties().listing_lag;
-            print_note(&format!(
-                "waiting {remaining_time:?} for keys that the source does not list yet"
-            ));
-            while !remaining_time.is_zero() && !self.stopping.get() {
-                let pause = remaining_time.min(PROGRESS_INTERVAL);
-                tokio::time::sleep(pause).await;
-                remaining_time -= pause;
-            }
-
+            self.wait_for_listing().await;
             let mut names = self.names().await?;
             names.retain(|name| !first_listing.contains(name));
             self.copy_all(names).await?;
         }
 
         // Remove the mark only if every key could be read. Otherwise, a server that uses the target
-        // would report an unread key as absent, and let clients create it again. `check_in_use`
-        // fails while the target has the mark.
+        // would report an unread key as absent, and let clients create it again.
         let has_all_keys = copies_all_keys && self.counts.damaged.borrow().is_empty();
-        let must_remove_mark = has_all_keys && check_in_use(self.to).await.is_err();
-        if must_remove_mark {
+        if has_all_keys && self.may_target_be_marked().await {
             self.check_complete().await?;
             self.call(|| mark_complete(self.to))
                 .await
-                .map_err(MigrateError::Note)?;
+                .map_err(MigrateError::RemoveMark)?;
         }
 
         Ok(())
+    }
+
+    /// Records the `names` that differ only in case, so that `--force` never replaces the copy of
+    /// one source key with another source key.
+    fn record_case_collisions(&self, names: &[String]) {
+        let mut seen_names = HashSet::new();
+        for name in names {
+            let lowercase_name = name.to_ascii_lowercase();
+            let is_first = seen_names.insert(lowercase_name.clone());
+            if !is_first {
+                self.colliding_names.borrow_mut().insert(lowercase_name);
+            }
+        }
+    }
+
+    /// Waits until the source lists its recently created keys. Sleeps in short steps, so that
+    /// Ctrl-C is noticed.
+    async fn wait_for_listing(&self) {
+        let mut remaining_time = self.from.properties().listing_lag;
+        print_note(&format!(
+            "waiting {remaining_time:?} for keys that the source does not list yet"
+        ));
+        while !remaining_time.is_zero() && !self.stopping.get() {
+            let pause = remaining_time.min(PROGRESS_INTERVAL);
+            tokio::time::sleep(pause).await;
+            remaining_time -= pause;
+        }
+    }
+
+    /// Returns whether the target has the mark of a migration, or its marks can't be read. A server
+    /// refuses to use it in both cases.
+    async fn may_target_be_marked(&self) -> bool {
+        check_in_use(self.to).await.is_err()
     }
 
     /// Checks that the target has every valid key that the source has now.
@@ -252,7 +266,7 @@ impl Migration<'_> {
         };
         // One missing key is enough to fail, so limit the search to one result.
         let missing = find_keys(self.from, self.to, self.names().await?, is_missing, 1).await;
-        match missing.map_err(MigrateError::List)?.pop() {
+        match missing.map_err(MigrateError::Store)?.pop() {
             Some((name, _)) => Err(MigrateError::Missing(name).into()),
             None => Ok(()),
         }
@@ -313,7 +327,7 @@ impl Migration<'_> {
             return Err(Failure::Interrupted { context: None });
         }
 
-        let mut page = listing.map_err(MigrateError::List)?;
+        let mut page = listing.map_err(MigrateError::Store)?;
         for name in page.expired.iter().filter(|name| self.glob.matches(name)) {
             self.counts.skip(name, "the entry has expired");
         }
@@ -369,40 +383,60 @@ impl Migration<'_> {
         };
 
         let read_target = || self.call(move || self.to.get_newest(name));
+        if self.dry_run {
+            return self.simulate_copy(name, value, read_target().await).await;
+        }
+
         // With `--merge` or `--force`, the target may well have the key. Read it first, because
-        // keystores allow far fewer writes than reads. A dry run can only find a conflict by
-        // reading.
-        if self.dry_run || self.on_conflict != OnConflict::Fail {
-            match read_target().await {
-                // A soft-deleted key blocks its name. A real run gets that error when it creates
-                // the key, so a dry run has to report it here.
-                Err(
-                    error @ StoreError::Deleted {
-                        frees_itself: false,
-                        ..
-                    },
-                ) if self.dry_run => return Err(key_error(name, error)),
-                // The target has no value for the name, so continue with the creation.
-                Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
-                target_value => return self.resolve(name, value, target_value).await,
+        // keystores allow far fewer writes than reads.
+        if self.on_conflict != OnConflict::Fail {
+            let target_value = read_target().await;
+            let is_absent = matches!(
+                target_value,
+                Err(StoreError::NotFound | StoreError::Deleted { .. })
+            );
+            if !is_absent {
+                return self.resolve(name, value, target_value).await;
             }
         }
 
-        if !self.dry_run {
-            match self.create(name, &value, || !self.stopping.get()).await {
-                Ok(()) => self.verify(name, &value).await?,
-                Err(StoreError::Exists) if self.on_conflict == OnConflict::Fail => {
-                    return Err(MigrateError::Exists);
-                }
-                Err(StoreError::Exists) => {
-                    return self.resolve(name, value, read_target().await).await;
-                }
-                Err(source) => return Err(key_error(name, source)),
+        match self.create(name, &value, || !self.stopping.get()).await {
+            Ok(()) => self.verify(name, &value).await?,
+            Err(StoreError::Exists) if self.on_conflict == OnConflict::Fail => {
+                return Err(MigrateError::Exists);
             }
+            Err(StoreError::Exists) => {
+                return self.resolve(name, value, read_target().await).await;
+            }
+            Err(source) => return Err(key_error(name, source)),
         }
-
         add_one(&self.counts.migrated);
         Ok(())
+    }
+
+    /// Counts what copying `value` would do, for a dry run. `target_value` is the result of reading
+    /// the key at the target.
+    async fn simulate_copy(
+        &self,
+        name: KeyName<'_>,
+        value: SecretBytes,
+        target_value: Result<SecretBytes, StoreError>,
+    ) -> Result<(), MigrateError> {
+        match target_value {
+            // A soft-deleted key blocks its name, so a real run would fail to create the key.
+            Err(
+                error @ StoreError::Deleted {
+                    frees_itself: false,
+                    ..
+                },
+            ) => Err(key_error(name, error)),
+            Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
+                add_one(&self.counts.migrated);
+                Ok(())
+            }
+            // `resolve` also reports any other error of the read.
+            value_or_error => self.resolve(name, value, value_or_error).await,
+        }
     }
 
     /// Creates a key in the target keystore. Waits for a quota for as long as `may_wait` returns

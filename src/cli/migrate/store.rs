@@ -12,6 +12,12 @@ use keswick_node::keystore::open;
 
 use super::MigrateError;
 
+/// What to do if a keystore doesn't exist.
+enum IfMissing {
+    Fail,
+    Create,
+}
+
 /// Opens the source keystore, which must already exist. An incomplete keystore is accepted only
 /// with `allow_missing_keys`.
 ///
@@ -23,29 +29,34 @@ pub(crate) async fn open_source(
     config: Config,
 ) -> Result<Arc<dyn KeyStore>, MigrateError> {
     let allows_missing_keys = config.allow_missing_keys;
-    let store = open(path, config, true).await?;
+    let store = open_keystore(path, config, IfMissing::Fail).await?;
 
-    if !allows_missing_keys {
-        // The waiter retries an `Err` while the keystore's quota is used up. So only a failed
-        // request is the outer `Err`, and the verdict of the check is nested in `Ok`. The two
-        // levels are merged again below.
-        let check = || async {
-            match check_in_use(&*store).await {
-                Err(KeystoreUnusable::Store(error)) => Err(error),
-                verdict => Ok(verdict),
-            }
-        };
-        QuotaWaiter::default()
-            .run(check)
-            .await
-            .unwrap_or_else(|error| Err(error.into()))
-            .map_err(|error| MigrateError::Open {
-                config: path.to_owned(),
-                reason: error.to_string(),
-            })?;
+    if !allows_missing_keys && let Some(reason) = why_unusable(&*store).await {
+        return Err(MigrateError::Open {
+            config: path.to_owned(),
+            reason,
+        });
     }
-
     Ok(store)
+}
+
+/// Returns why `store` must not be used, or `None` if it may. Waits while its quota is used up.
+async fn why_unusable(store: &dyn KeyStore) -> Option<String> {
+    // The waiter retries only an `Err`, so return that only for a failed request.
+    let find_migration_mark = || async {
+        match check_in_use(store).await {
+            Ok(()) => Ok(None),
+            Err(KeystoreUnusable::Store(request_error)) => Err(request_error),
+            Err(mark) => Ok(Some(mark)),
+        }
+    };
+
+    let waiter = QuotaWaiter::default();
+    match waiter.run(find_migration_mark).await {
+        Ok(None) => None,
+        Ok(Some(mark)) => Some(mark.to_string()),
+        Err(request_error) => Some(request_error.to_string()),
+    }
 }
 
 /// Opens the target keystore, creating it if necessary.
@@ -57,13 +68,13 @@ pub(crate) async fn open_target(
     path: &Path,
     config: Config,
 ) -> Result<Arc<dyn KeyStore>, MigrateError> {
-    open(path, config, false).await
+    open_keystore(path, config, IfMissing::Create).await
 }
 
-async fn open(
+async fn open_keystore(
     path: &Path,
     config: Config,
-    must_exist: bool,
+    if_missing: IfMissing,
 ) -> Result<Arc<dyn KeyStore>, MigrateError> {
     let open_error = |reason: String| MigrateError::Open {
         config: path.to_owned(),
@@ -82,10 +93,9 @@ async fn open(
                 .to_owned(),
         )),
         keystore => {
-            let result = if must_exist {
-                open::open_existing(keystore).await
-            } else {
-                open::open(keystore).await
+            let result = match if_missing {
+                IfMissing::Fail => open::open_existing(keystore).await,
+                IfMissing::Create => open::open(keystore).await,
             };
             result.map_err(|error| match error {
                 NodeError::Config(error) => error.into(),

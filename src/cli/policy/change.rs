@@ -245,7 +245,10 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
                     note_remaining_grants(name);
                 }
             }
-            Err(gap) if gap.is_unfinished() => gap.report("whether the identity was an admin"),
+            // The lookup has failed or timed out, as opposed to being denied.
+            Err(unchecked) if unchecked.is_unfinished() => {
+                unchecked.report("whether the identity was an admin");
+            }
             // Either the identity had no access, or the user may not describe identities. Such a
             // user is not an admin, and so can't have removed one.
             _ => {}
@@ -330,7 +333,7 @@ mod tests {
             Ok(Some(Command::Policy { command })) => match command {
                 PolicyCommand::Create(args) => create(&args).await,
                 PolicyCommand::Assign(args) => assign(&args).await,
-                PolicyCommand::Rm(args) => remove(&args.names, false).await,
+                PolicyCommand::Rm(args) => remove(&args.names, /* only_unused */ false).await,
                 _ => panic!("{line}"),
             },
             Ok(Some(Command::Identity(args))) => match args.command {

@@ -6,14 +6,14 @@ pub(crate) mod change;
 use std::io::{self, IsTerminal as _};
 
 use keswick_base::text::printable::escape_for_display;
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
 use keswick_wire::policy::{Patterns, PolicyDescription};
 use serde::Serialize;
 
 use self::args::PolicyInfoArgs;
 use super::args::{ListArgs, PolicyCommand, PolicyShowArgs};
 use super::connect;
-use super::failure::{Failure, OrFailure};
+use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::identity::assignments;
 use super::ls;
 use super::terminal::output::{Output, Style, print_note};
@@ -70,13 +70,16 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     let args = &info.describe;
     let name = policy_name("kes policy info", &args.rest)?;
     let client = connect::connect(&args.connection)?.client;
-    let policy = client.describe_policy(name).await.or_failure("")?;
+    let policy = client.describe_policy(name).await.or_failure(NO_PREFIX)?;
 
     let output = Output::detect().with_color(args.color.color);
     // Finding the identities takes one request for each. Without `--identities`, try it only for a
     // user at a terminal.
-    let identities = if info.identities || (io::stdout().is_terminal() && !args.json) {
-        identities_with(&client, name, info.identities).await?
+    let identities = if info.identities {
+        let identities = identities_with(&client, name).await;
+        Some(identities.or_failure("failed to list identities: ")?)
+    } else if io::stdout().is_terminal() && !args.json {
+        identities_if_quick(&client, name).await
     } else {
         None
     };
@@ -84,7 +87,10 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     if args.json {
         let policy = &policy;
         let identities = identities.as_deref();
-        return output.print_json(&PolicyInfo { policy, identities }, true);
+        return output.print_json(
+            &PolicyInfo { policy, identities },
+            /* may_indent */ true,
+        );
     }
 
     let row = |label: &str, value: &str| {
@@ -120,34 +126,41 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     output.print(&text)
 }
 
-/// Returns the identities that have the `policy`. Unless `is_required` is set, prints the reason
-/// and returns `None` if a request fails, or if there are more than [`QUICK_IDENTITIES_MAX`]
-/// identities to read.
-async fn identities_with(
-    client: &Client,
-    policy: &str,
-    is_required: bool,
-) -> Result<Option<Vec<String>>, Failure> {
-    let result = match client.list_identities("").await {
-        Ok(names) if !is_required && names.len() > QUICK_IDENTITIES_MAX => {
-            print_note("'--identities' shows who has the policy, which takes a while");
-            return Ok(None);
-        }
-        Ok(names) => assignments::describe(client, &names).await,
-        Err(error) => Err(error),
-    };
-    let entries = if is_required {
-        result.or_failure("failed to list identities: ")?
-    } else if let Some(entries) = result.or_report("which identities have the policy") {
-        entries
-    } else {
-        return Ok(None);
-    };
+/// Returns the identities that have the `policy`.
+async fn identities_with(client: &Client, policy: &str) -> Result<Vec<String>, ClientError> {
+    let names = client.list_identities(/* prefix */ "").await?;
+    select_assigned(client, &names, policy).await
+}
 
+/// Like [`identities_with`], but gives up after a failed request, or if there are more than
+/// [`QUICK_IDENTITIES_MAX`] identities. It then prints the reason, and returns `None`.
+async fn identities_if_quick(client: &Client, policy: &str) -> Option<Vec<String>> {
+    const QUESTION: &str = "which identities have the policy";
+
+    let names = client
+        .list_identities(/* prefix */ "")
+        .await
+        .or_report(QUESTION)?;
+    if names.len() > QUICK_IDENTITIES_MAX {
+        print_note("'--identities' shows who has the policy, which takes a while");
+        return None;
+    }
+    select_assigned(client, &names, policy)
+        .await
+        .or_report(QUESTION)
+}
+
+/// Describes each of the identities `names`, and returns those that have the `policy`.
+async fn select_assigned(
+    client: &Client,
+    names: &[String],
+    policy: &str,
+) -> Result<Vec<String>, ClientError> {
+    let entries = assignments::describe(client, names).await?;
     let assigned = entries
         .into_iter()
         .filter(|entry| entry.description.policy == policy);
-    Ok(Some(assigned.map(|entry| entry.identity).collect()))
+    Ok(assigned.map(|entry| entry.identity).collect())
 }
 
 /// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than
@@ -184,7 +197,7 @@ async fn show(args: &PolicyShowArgs) -> Result<(), Failure> {
 
     let output = Output::detect();
     if args.json || !output.terminal {
-        output.print_json(&rules, true)
+        output.print_json(&rules, /* may_indent */ true)
     } else {
         output.print(&rules_text(&output, &rules))
     }
@@ -238,7 +251,8 @@ mod tests {
 
     #[test]
     fn rules_are_objects_sorted_and_left_out_if_empty() {
-        let text = json(&rules(&["/v1/status", "/v1/key/*"], &[]), false).expect("JSON");
+        let rules = rules(&["/v1/status", "/v1/key/*"], &[]);
+        let text = json(&rules, /* indent */ false).expect("JSON");
         assert_eq!(
             text,
             "{\"allow\":{\"/v1/key/*\":{},\"/v1/status\":{}},\"created_at\":\"2026-11-22T01:08:16.696331658Z\",\"created_by\":\"\"}"

@@ -12,10 +12,10 @@ use serde::Serialize;
 
 use self::table::{Table, all_phases};
 use super::args::{Check, StatusArgs, duration};
-use super::connect;
-use super::failure::{Failure, OrFailure};
+use super::connect::{self, Connection};
+use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::output::{Output, Style};
-use super::terminal::units::{size, uptime, usage};
+use super::terminal::units::{amount_or_unknown, size, uptime};
 use super::terminal::watch::watch;
 use super::wait::{NotYet, wait_until};
 
@@ -44,7 +44,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     }
 
     if let Some(kind) = args.check {
-        return check(kind, &connection.client).await.or_failure("");
+        return check(kind, &connection.client).await.or_failure(NO_PREFIX);
     }
 
     // Several servers get one line each, except with `--api`, which describes a single server.
@@ -53,9 +53,14 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
         return show_all(args, &connection.client).await;
     }
 
-    let (status, latency) = connection.client.status().await.or_failure("")?;
+    show_one(args, &connection).await
+}
+
+/// Prints the status of a single server, and its API routes with `--api`.
+async fn show_one(args: &StatusArgs, connection: &Connection) -> Result<(), Failure> {
+    let (status, latency) = connection.client.status().await.or_failure(NO_PREFIX)?;
     let mut apis = if args.api {
-        Some(connection.client.apis().await.or_failure("")?)
+        Some(connection.client.apis().await.or_failure(NO_PREFIX)?)
     } else {
         None
     };
@@ -65,12 +70,13 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
 
     let output = Output::detect().with_color(args.color.color);
     if args.json {
+        let may_indent = !args.short;
         return match &apis {
             Some(apis) => output.print_json(
                 &apis.iter().map(RouteJson::of).collect::<Vec<_>>(),
-                !args.short,
+                may_indent,
             ),
-            None => output.print_json(&StatusJson::of(&status), !args.short),
+            None => output.print_json(&StatusJson::of(&status), may_indent),
         };
     }
 
@@ -103,7 +109,7 @@ async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
         let frame = || async {
             let table = Table::fetch(client).await;
             if args.json {
-                table.to_json(false).unwrap_or_default()
+                table.to_json(/* pretty */ false).unwrap_or_default()
             } else {
                 table.to_text(&output)
             }
@@ -113,7 +119,8 @@ async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
 
     let table = Table::fetch(client).await;
     if args.json {
-        output.print(&table.to_json(output.terminal && !args.short)?)?;
+        let is_pretty = output.terminal && !args.short;
+        output.print(&table.to_json(is_pretty)?)?;
     } else {
         output.print(&table.to_text(&output))?;
     }
@@ -269,8 +276,8 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
         row("OS", &status.os),
         row("CPUs", &format!("{} {}", status.num_cpu_used, status.arch)),
         format!("  {}  \n", output.paint(Style::FAINT, "Memory")),
-        row("· Heap", &usage(status.mem_heap_used, size)),
-        row("· Stack", &usage(status.mem_stack_used, size)),
+        row("· Heap", &amount_or_unknown(status.mem_heap_used, size)),
+        row("· Stack", &amount_or_unknown(status.mem_stack_used, size)),
     ]
     .concat();
 
@@ -392,7 +399,7 @@ mod tests {
             keystore_unreachable: true,
             ..StatusResponse::default()
         };
-        let text = json(&StatusJson::of(&status), false).expect("JSON");
+        let text = json(&StatusJson::of(&status), /* indent */ false).expect("JSON");
         assert_eq!(text, "{\"version\":\"v\",\"keystore_unreachable\":true}");
         let output = Output {
             terminal: false,
@@ -429,7 +436,7 @@ mod tests {
         let expected = "  Phase    sealed\n  Keystore ok\n  · Store  Cluster\n";
         assert!(text.ends_with(expected), "{text}");
 
-        let json = json(&StatusJson::of(&status), false).expect("JSON");
+        let json = json(&StatusJson::of(&status), /* indent */ false).expect("JSON");
         let expected = "\"phase\":\"sealed\",\"cluster\":{\"node\":\"node1\",\"role\":\"follower\"";
         assert!(json.contains(expected), "{json}");
     }
@@ -482,7 +489,7 @@ mod tests {
                         2026-01-02T03:05:06Z\n";
         assert!(text.ends_with(expected), "{text}");
 
-        let json = json(&StatusJson::of(&status), false).expect("JSON");
+        let json = json(&StatusJson::of(&status), /* indent */ false).expect("JSON");
         assert!(json.contains("\"state\":\"circuit open\""), "{json}");
     }
 
@@ -529,7 +536,7 @@ mod tests {
              GET     /v1/log/audit                Inf\n"
         );
         assert_eq!(
-            json(&RouteJson::of(&route), false).expect("JSON"),
+            json(&RouteJson::of(&route), /* indent */ false).expect("JSON"),
             "{\"method\":\"GET\",\"path\":\"/v1/log/audit\"}"
         );
     }

@@ -52,7 +52,7 @@ pub(crate) fn size(bytes: u64) -> String {
 
 /// Formats a server's use of a resource with `format`. The amount is zero if the server doesn't
 /// measure it.
-pub(crate) fn usage(amount: u64, format: fn(u64) -> String) -> String {
+pub(crate) fn amount_or_unknown(amount: u64, format: fn(u64) -> String) -> String {
     match amount {
         0 => "unknown".to_owned(),
         amount => format(amount),

@@ -41,6 +41,20 @@ fn fill<'a>(
     lines
 }
 
+/// Returns the parts of a record's `field` between which a line may break.
+///
+/// A field that fits on a line stays whole, including its trailing space. A longer one is split at
+/// spaces and after commas. It loses its trailing space, so the next field follows after only one.
+fn words_of_field(field: &str, width: usize) -> Vec<&str> {
+    if INDENT + columns(field) <= width {
+        return vec![field];
+    }
+    field
+        .split_whitespace()
+        .flat_map(|word| word.split_inclusive(','))
+        .collect()
+}
+
 impl Output {
     /// Returns whether no line of `text` is wider than the terminal. Everything fits into a pipe.
     pub(crate) fn fits(&self, text: &str) -> bool {
@@ -86,7 +100,7 @@ impl Output {
     /// with their names from `header`.
     pub(crate) fn record<const N: usize>(&self, header: [&str; N], row: &[String; N]) -> String {
         let width = self.width.unwrap_or(usize::MAX);
-        // Each field ends with a space. `fill` adds another, so two spaces separate the fields.
+        // End each field with a space, so that `fill` leaves two spaces between whole fields.
         let fields = header
             .iter()
             .zip(row)
@@ -94,17 +108,7 @@ impl Output {
             .map(|(name, cell)| format!("{name}: {cell} "))
             .collect::<Vec<_>>();
 
-        // Keep a field on one line if it can fit. A list may continue after a comma.
-        let words = fields.iter().flat_map(|field| {
-            if INDENT + columns(field) <= width {
-                vec![field.as_str()]
-            } else {
-                field
-                    .split_whitespace()
-                    .flat_map(|word| word.split_inclusive(','))
-                    .collect()
-            }
-        });
+        let words = fields.iter().flat_map(|field| words_of_field(field, width));
 
         let lines = fill(&" ".repeat(INDENT), words, INDENT, width);
         row.iter()
@@ -162,13 +166,16 @@ mod tests {
     use super::*;
     use crate::terminal::output::{ColorSupport, Style};
 
-    #[test]
-    fn a_table_that_is_too_wide_becomes_records_with_whole_names() {
-        let output = |width| Output {
+    fn output(width: Option<usize>) -> Output {
+        Output {
             terminal: true,
             palette: ColorSupport::True,
             width,
-        };
+        }
+    }
+
+    #[test]
+    fn a_table_that_is_too_wide_becomes_records_with_whole_names() {
         let rows = || {
             [[
                 "a-name-that-is-wider-than-the-terminal",
@@ -179,12 +186,19 @@ mod tests {
         };
         let table_for = |width| output(width).table(["Name", "Keys", "Count"], rows().into_iter());
 
-        assert_eq!(table_for(Some(77)), table_for(None));
+        let exact_table_width = 77;
+        assert_eq!(table_for(Some(exact_table_width)), table_for(None));
         assert_eq!(
             table_for(Some(32)),
             "a-name-that-is-wider-than-the-terminal\n    Keys: first-key, second-key,\n    \
              third-key Count: 1\n"
         );
-        assert!(output(Some(2)).fits(&output(None).paint(Style::rgb(1), "●m")));
+    }
+
+    #[test]
+    fn color_codes_take_no_columns() {
+        // The dot has three bytes, and `m` is also the letter that ends a color code.
+        let colored = output(None).paint(Style::rgb(1), "●m");
+        assert!(output(Some(2)).fits(&colored));
     }
 }

@@ -9,8 +9,9 @@ use keswick_client::ClientError;
 
 use super::Grant;
 use super::plan::Plan;
+use super::wanted::Wanted;
 use crate::access::credentials::Written;
-use crate::access::default_keys;
+use crate::access::default_keys::{self, KeyOrigin};
 use crate::access::preset::with_default_key;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
@@ -44,11 +45,12 @@ impl Grant<'_> {
             }
         }
 
-        // Change the server before writing the files, so that an interrupted command never leaves
-        // an API key without access in a file. If a later command finds such a key, it can conclude
-        // that the key was revoked. At a server without a cluster, write the files anyway: the
-        // report shows the policy that the user must add to the configuration.
+        // Change the server before writing the files, so that an interrupted command never leaves a
+        // file with an API key that has no access. Later commands can then assume that a key
+        // without access was revoked.
         let (is_granted, mut changes) = match self.change_server(plan).await {
+            // Write the files anyway. The report shows the policy that the user must add to the
+            // server's configuration.
             Err(ClientError::NotClustered) => (false, Vec::new()),
             changes => (true, changes.or_failure(&self.context)?),
         };
@@ -56,21 +58,8 @@ impl Grant<'_> {
         let written = self.write_files(plan).await?;
         changes.extend(written.changes);
 
-        // A default key that was only guessed from the key patterns needs no record: without one,
-        // `kes key rm` warns of every key that follows from those patterns.
-        let known_default_key = default_key.filter(|_| !plan.wanted.is_default_key_guessed);
-        if let Some(key) = known_default_key
-            && is_granted
-            && plan.wanted.allows_key(key)
-        {
-            let is_given = self.args.default_key.is_some();
-            let has_recorded = default_keys::record(self.client, self.name, key, is_given)
-                .await
-                .or_failure("failed to record the default key; repeat the command: ")?;
-            if has_recorded {
-                changes.push(format!("recorded the default key {key}"));
-                plan.wanted.rules.allow = with_default_key(&plan.wanted.rules.allow, key);
-            }
+        if is_granted {
+            changes.extend(self.record_default_key(&mut plan.wanted).await?);
         }
 
         Ok(Outcome {
@@ -78,6 +67,35 @@ impl Grant<'_> {
             changes,
             load_commands: written.load_commands,
         })
+    }
+
+    /// Records the name of the default key in the policy, and in the `wanted` rules. Returns the
+    /// change, or `None` if the policy stays as it is.
+    async fn record_default_key(&self, wanted: &mut Wanted) -> Result<Option<String>, Failure> {
+        let Some(key) = wanted.default_key.as_deref() else {
+            return Ok(None);
+        };
+        // Don't record a mere guess. `kes key rm` makes the same guess from the patterns of
+        // `--keys`.
+        if wanted.is_default_key_guessed || !wanted.allows_key(key) {
+            return Ok(None);
+        }
+
+        // Only a key from the flag may replace a recorded one.
+        let origin = if self.args.default_key.is_some() {
+            KeyOrigin::Flag
+        } else {
+            KeyOrigin::Derived
+        };
+        let has_recorded = default_keys::record(self.client, self.name, key, origin)
+            .await
+            .or_failure("failed to record the default key; repeat the command: ")?;
+        if !has_recorded {
+            return Ok(None);
+        }
+
+        wanted.rules.allow = with_default_key(&wanted.rules.allow, key);
+        Ok(Some(format!("recorded the default key {key}")))
     }
 
     /// Writes and assigns the policy where needed, and returns the changes.

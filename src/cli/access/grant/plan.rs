@@ -1,7 +1,10 @@
 //! Decides what a grant changes, or refuses it. Nothing here changes a server or a file.
 //!
 //! A *grant* is one run of `kes access grant`. It gives an application a policy, and writes the
-//! credentials and settings of one of the application's identities into a *directory*.
+//! credentials and settings of one of the application's identities into a *directory*. The settings
+//! are environment variables, in the files `env`, `service.env` and `tenant.env`. A further
+//! identity inherits the settings of the application's *first identity*, whose directory is
+//! `APPLICATION-access`. `kes access revoke` deletes the policy, but leaves the directories.
 //!
 //! The *default key* is the key with which MinIO encrypts its own settings. A policy can *record*
 //! that key's name in a rule. Without such a rule, the name is inferred from the policy's key
@@ -42,15 +45,16 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Returns whether files with variables were found, of this identity or of the application's
-    /// first one.
+    /// Returns whether an earlier grant has left settings, for this identity or for the first one.
+    /// The kind of client is read from these settings, and so is unknown without them.
     pub(super) fn has_former_files(&self) -> bool {
         self.credentials.variables.client_kind().is_some()
     }
 }
 
 impl Grant<'_> {
-    /// Compares the flags with the server, and with the existing or generated `credentials`.
+    /// Compares the flags with the server, and with the existing or generated `credentials`, which
+    /// it completes with inherited settings. Warns of what the application would lose.
     pub(super) async fn plan(&self, mut credentials: Credentials) -> Result<Plan, Failure> {
         let servers = Servers::find(self.client, self.args, self.directory).await?;
         let policy = match self.client.get_policy(self.name).await {
@@ -71,14 +75,14 @@ impl Grant<'_> {
         if let Some(policy) = &policy {
             wanted.warn_of_withdrawn_keys(self.client, policy).await;
         }
-        if wanted.default_key.is_none() {
+        if !wanted.may_be_minio() {
             default_keys::warn_of_dropped(policy.as_ref(), &credentials.variables);
         }
 
         let has_sidecar = credentials.sidecar.is_some();
         let rule_changes = self.rule_changes(policy.as_ref(), &wanted.rules, has_sidecar)?;
         let is_assigned = !credentials.is_new && self.is_assigned().await?;
-        if self.args.protect && wanted.default_key.is_none() {
+        if self.args.protect && !wanted.may_be_minio() {
             return Err(usage("'--protect' needs the preset 'object-store'"));
         }
 
@@ -106,9 +110,9 @@ impl Grant<'_> {
         has_policy: bool,
     ) -> Result<(), Failure> {
         let first_directory = usual_directory(self.name);
-        // If the policy is missing, the directory is left from a revoked identity or belongs to
-        // another cluster. The servers that it names tell the two cases apart.
-        let is_of_this_cluster = has_policy || servers.are_those_of(&first_directory);
+        // Without a policy, the application was either revoked, or `first_directory` is for another
+        // cluster. Inherit only in the first case, in which that directory names our servers.
+        let is_of_this_cluster = has_policy || servers.match_credentials_in(&first_directory);
         if is_of_this_cluster {
             credentials.inherit_from(&first_directory, self.args)?;
         }
@@ -131,6 +135,8 @@ impl Grant<'_> {
 
         if let Err(problem) = wanted.add_sidecar() {
             let is_requested = self.args.sidecar || self.args.sidecar_port.is_some();
+            // Unless a flag requests it, a new identity has a sidecar only by inheritance. A
+            // missing policy then means that the first identity was revoked.
             let is_from_revoked_identity = credentials.is_new && !has_policy;
             if is_from_revoked_identity && !is_requested {
                 credentials.sidecar = None;
@@ -158,18 +164,19 @@ impl Grant<'_> {
             return BTreeSet::new();
         };
 
+        // Collect the keys of all three files. `tenant.env` is the one for MinIO's Operator.
         let mut keys = BTreeSet::new();
+        keys.extend(files.default_keys().into_iter().map(str::to_owned));
+        keys.extend(files.tenant.default_key().map(str::to_owned));
+
+        // Add the policy's key. An inferred key can always be replaced, but a recorded one only by
+        // '--default-key'.
         if let Some(policy) = policy {
-            // Only '--default-key' replaces a recorded key, even if the files name another one.
-            let keeps_recorded_key =
-                self.args.default_key.is_none() && recorded_default_key(&policy.allow).is_some();
-            if !keeps_recorded_key {
-                // This is the recorded key, or else the inferred one.
+            let is_inferred = recorded_default_key(&policy.allow).is_none();
+            if is_inferred || self.args.default_key.is_some() {
                 keys.extend(default_keys::of_policy(policy));
             }
         }
-        keys.extend(files.default_keys().into_iter().map(str::to_owned));
-        keys.extend(files.tenant.default_key().map(str::to_owned));
 
         keys.remove(new);
         keys

@@ -1,8 +1,9 @@
 //! Prints the result of a grant, and warns of rights that won't serve the application.
 //!
 //! The *default key* is the key with which MinIO encrypts its own settings. A *login role* is an
-//! entry of the setting `transit.login`, which gives a policy to the clients that log in with it.
-//! A policy is *custom* if its rules are not those of a `--preset`.
+//! entry of the setting `transit.login`, which gives a policy to the clients that log in with it. A
+//! policy is *custom* if its rules are not those of a `--preset`. The *former files* are those with
+//! the settings that an earlier grant has written for the application.
 
 use keswick_access::authz::policy::Policy;
 use keswick_base::os::system;
@@ -56,13 +57,13 @@ impl Grant<'_> {
             output.print_json(&report, /* may_indent */ true)?;
         } else if outcome.is_granted {
             // For a new application, everything is new, so don't list the changes.
-            let is_first_identity =
+            let is_new_application =
                 plan.credentials.is_new && !plan.has_policy && !plan.has_former_files();
-            let changes = (!is_first_identity).then_some(&outcome.changes[..]);
+            let changes = (!is_new_application).then_some(&outcome.changes[..]);
             output.print(&self.summary(plan, changes, &outcome.load_commands))?;
 
             if plan.credentials.sidecar.is_some() {
-                let is_further_identity = plan.credentials.is_new && !is_first_identity;
+                let is_further_identity = plan.credentials.is_new && !is_new_application;
                 output.print(&sidecar::next_steps(&directory, is_further_identity))?;
             }
         } else {
@@ -104,7 +105,8 @@ impl Grant<'_> {
         }
 
         let Some(key) = &wanted.default_key else {
-            // A custom policy doesn't show whether its client is MinIO.
+            // Without a default key, the new files lack MinIO's variables. That may be wrong for a
+            // custom policy, which doesn't show whether its client is MinIO.
             if wanted.is_custom {
                 print_note(
                     "with these files, MinIO would have no KMS. If the client is MinIO, repeat \
@@ -237,7 +239,8 @@ fn no_access(directory: &str) -> Failure {
 }
 
 impl Wanted {
-    /// Warns if an object store loses an existing key with which its `current` policy may decrypt.
+    /// Warns if the new rules forbid an object store to decrypt with an existing key that its
+    /// `current` policy allows.
     pub(super) async fn warn_of_withdrawn_keys(&self, client: &Client, current: &PolicyResponse) {
         if !self.may_be_minio() || current.allow.0.is_subset(&self.rules.allow.0) {
             return;

@@ -25,16 +25,18 @@ use crate::access::{default_keys, secrets, sidecar};
 
 /// What the application has after the command.
 pub(super) struct Wanted {
-    /// The preset of the rules. An unchanged custom policy counts as `encrypt`.
+    /// The preset of the rules. If `is_custom` is set, no preset has produced the rules, and this
+    /// is only the one that fits the files: `object-store` for those of MinIO, otherwise `encrypt`.
     pub(super) preset: Preset,
     pub(super) rules: WritePolicyRequest,
     /// Whether the files get the variables of MinIO, of another application, or, if that is
     /// unknown, of both.
     pub(super) kind: ClientKind,
-    /// MinIO's default key, or `None` if the application is no object store.
+    /// MinIO's default key. It is set exactly if [`Self::may_be_minio`] is true.
     pub(super) default_key: Option<String>,
-    /// Whether the application has a policy already, but neither that nor a file proves its default
-    /// key.
+    /// Whether the default key was derived from a key pattern, because neither the existing policy
+    /// nor a file names it. False for an application without a policy, which has no default key
+    /// yet.
     pub(super) is_default_key_guessed: bool,
     /// Whether the application keeps a custom policy.
     pub(super) is_custom: bool,
@@ -51,6 +53,7 @@ impl Wanted {
         files: &VariableFiles,
     ) -> Result<Self, &'static str> {
         let former_kind = files.client_kind();
+        // Whether a flag says what the application may do. Otherwise, it keeps its rules.
         let has_rights_flags = given_preset.is_some() || !keys.is_empty() || !kv.is_empty();
         let preset = match given_preset {
             Some(preset) => preset,
@@ -64,32 +67,20 @@ impl Wanted {
             }
         }
 
-        // Without a flag for rights, the existing policy keeps its rules.
-        let unchanged_policy = if has_rights_flags { None } else { policy };
-        let mut rules = match unchanged_policy {
-            Some(policy) => WritePolicyRequest {
-                allow: policy.allow.clone(),
-                deny: policy.deny.clone(),
-            },
-            None => rules_of_preset(preset, &keys, &kv)?,
-        };
-        if let Some(policy) = policy {
-            keep_optional_rules(policy, preset, &mut rules.allow);
-        }
+        let rules = choose_rules(preset, &keys, &kv, policy, has_rights_flags)?;
 
-        let custom_policy = unchanged_policy.filter(|policy| Preset::of(policy).is_none());
-        let kind = choose_kind(given_preset, preset, former_kind, custom_policy);
+        let kept_custom_policy =
+            policy.filter(|policy| !has_rights_flags && Preset::of(policy).is_none());
         let mut wanted = Self {
             preset,
             rules,
-            kind,
+            kind: choose_kind(given_preset, preset, former_kind, kept_custom_policy),
             default_key: None,
             is_default_key_guessed: false,
-            is_custom: custom_policy.is_some(),
+            is_custom: kept_custom_policy.is_some(),
         };
-        // A client that is or may be MinIO needs a default key.
-        if kind != ClientKind::Application {
-            wanted.keep_default_key(policy, files, keys.first().unwrap_or(&"*"));
+        if wanted.may_be_minio() {
+            wanted.choose_default_key(policy, files, keys.first().unwrap_or(&"*"));
         }
         Ok(wanted)
     }
@@ -99,31 +90,36 @@ impl Wanted {
     /// 1. The `files`.
     /// 2. The rule of the `policy` that records the key's name.
     /// 3. The policy's only key pattern, if the new rules still allow the key that it implies.
-    /// 4. `pattern`, which is the application's first key pattern from now on.
-    fn keep_default_key(
+    /// 4. `new_pattern`, which is the application's first key pattern from now on.
+    ///
+    /// A pattern implies a key by a naming rule: `minio*` implies `minio-default`.
+    fn choose_default_key(
         &mut self,
         policy: Option<&PolicyResponse>,
         files: &VariableFiles,
-        pattern: &str,
+        new_pattern: &str,
     ) {
-        let from_policy = policy.and_then(default_keys::of_policy);
-        let from_pattern = preset::default_key(pattern);
-        let unedited_key = from_policy.as_deref().unwrap_or(&from_pattern);
+        // A grant would have written the policy's key, recorded or implied, into the files.
+        let policy_key = policy.and_then(default_keys::of_policy);
+        let from_new_pattern = preset::default_key(new_pattern);
+        let unedited_key = policy_key.as_deref().unwrap_or(&from_new_pattern);
 
-        let known_key = default_key_in_files(files, unedited_key)
-            .or_else(|| preset::recorded_default_key(&policy?.allow))
-            .or_else(|| from_policy.as_deref().filter(|key| self.allows_key(key)));
+        let from_files = default_key_in_files(files, unedited_key);
+        let from_record = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
+        let from_old_pattern = policy_key.as_deref().filter(|key| self.allows_key(key));
+
+        let known_key = from_files.or(from_record).or(from_old_pattern);
         self.is_default_key_guessed = known_key.is_none() && policy.is_some();
-        self.default_key = Some(known_key.unwrap_or(&from_pattern).to_owned());
+        self.default_key = Some(known_key.unwrap_or(&from_new_pattern).to_owned());
     }
 
     /// Returns whether the client is or may be MinIO. Only such a client has a default key.
     pub(super) fn may_be_minio(&self) -> bool {
-        self.default_key.is_some()
+        self.kind != ClientKind::Application
     }
 
-    /// Makes `key` MinIO's default key, or returns a usage error. With a custom policy, this is how
-    /// the user says that the client is MinIO.
+    /// Makes `key` MinIO's default key, or returns a usage error. A client with a custom policy may
+    /// be of any kind so far; it counts as MinIO from now on.
     pub(super) fn set_default_key(&mut self, key: &str) -> Result<(), String> {
         if !self.may_be_minio() && !self.is_custom {
             return Err("'--default-key' needs the preset 'object-store'".to_owned());
@@ -135,7 +131,7 @@ impl Wanted {
             ));
         }
 
-        if self.kind == ClientKind::Application {
+        if !self.may_be_minio() {
             self.kind = ClientKind::Minio;
         }
         self.default_key = Some(key.to_owned());
@@ -173,9 +169,8 @@ impl Wanted {
             .0
             .iter()
             .any(|rule| rule.starts_with(SECRET_RIGHTS_PATH));
-        // This includes a custom policy, whose `preset` is `Encrypt` too.
-        let is_plain_encrypt = self.preset == Preset::Encrypt && !has_secrets;
-        let can_have_sidecar = self.may_be_minio() || is_plain_encrypt;
+        let is_encrypt_or_custom = self.preset == Preset::Encrypt || self.is_custom;
+        let can_have_sidecar = self.may_be_minio() || (is_encrypt_or_custom && !has_secrets);
         if !can_have_sidecar {
             return Err(
                 "a sidecar needs the preset 'object-store' or 'encrypt', or a custom policy, and \
@@ -225,6 +220,31 @@ fn inherit_patterns<'a>(
     if kv.is_empty() && !policy.kv_rules_inactive {
         *kv = secrets::patterns_of(policy);
     }
+}
+
+/// Returns the application's new rules, or a usage error. They come from `preset`, unless a
+/// `policy` exists and no flag changes it.
+fn choose_rules(
+    preset: Preset,
+    keys: &[&str],
+    kv: &[&str],
+    policy: Option<&PolicyResponse>,
+    has_rights_flags: bool,
+) -> Result<WritePolicyRequest, &'static str> {
+    let Some(policy) = policy else {
+        return rules_of_preset(preset, keys, kv);
+    };
+
+    let mut rules = if has_rights_flags {
+        rules_of_preset(preset, keys, kv)?
+    } else {
+        WritePolicyRequest {
+            allow: policy.allow.clone(),
+            deny: policy.deny.clone(),
+        }
+    };
+    keep_optional_rules(policy, preset, &mut rules.allow);
+    Ok(rules)
 }
 
 /// Returns the rules of `preset` for the patterns `keys` and `kv`, or a usage error.

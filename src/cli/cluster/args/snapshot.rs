@@ -38,8 +38,9 @@ pub(crate) struct ObjectStoreFlag {
                   $ kes cluster snapshot show s3://backups/kes/before-upgrade"
 )]
 pub(crate) struct SnapshotShowArgs {
-    /// Use the root keys, unseal services and object store of this configuration;
-    /// /etc/kes/config.yml unless '--key' is given, or else the root key in ./kes-cluster
+    /// Use the root keys, unseal services and object store of this configuration. Without '--key',
+    /// the default is /etc/kes/config.yml. If that file doesn't exist, the root key in
+    /// ./kes-cluster is used
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Use the root keys in this file instead. Wrapped keys need the services of '--config'
@@ -60,15 +61,17 @@ pub(crate) struct SnapshotShowArgs {
                   key in another\n\
                   place. The file appears once it is complete, and replaces only an older snapshot \
                   or an empty\n\
-                  file. If the older one is of another cluster, has lost keys or more than twice \
-                  as many keys, it\n\
-                  stays, the new snapshot is saved as FILE.new, and the command fails. If it \
-                  cannot be compared,\n\
-                  it is kept as FILE.*.unverified. Without a quorum, a single server saves the \
-                  data that it has,\n\
-                  and a warning says how old that may be. The file '-' is standard output. An \
-                  object in a bucket\n\
-                  is read back, and is replaced only with '--force'.\n\n\
+                  file. The older snapshot stays if it is from another cluster, if it has keys \
+                  that the cluster has\n\
+                  lost, or if it has more than twice as many keys. The new snapshot is then saved \
+                  as FILE.new, and\n\
+                  the command fails. An older snapshot that cannot be compared is kept as \
+                  FILE.*.unverified.\n\
+                  Without a quorum, a single server saves the data that it has, and a warning says \
+                  how old that may\n\
+                  be. The file '-' is standard output. An object in a bucket is read back, and is \
+                  replaced only\n\
+                  with '--force'.\n\n\
                   Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)\n    \
                   $ kes cluster snapshot save --config /etc/kes/config.yml \
                   s3://backups/kes/before-upgrade"

@@ -25,15 +25,30 @@ use crate::wait::{NotYet, wait_until};
 /// Time within which the members must catch up, and compare their old data.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Waits until the responding members have compared their old data with a state of the cluster that
-/// is at least as new as `status`. Returns their facts by name.
-///
-/// `single_member` is the name of a member and some of its snapshot files. It limits the wait and
-/// the result to that member, whose comparisons must then include those files.
+/// Selects the comparisons to wait for.
+#[derive(Clone, Copy)]
+pub(super) enum ComparisonScope<'a> {
+    /// All old data of all members.
+    AllMembers,
+    /// One member, whose comparisons must include these snapshot files.
+    Member { name: &'a str, files: &'a [PathBuf] },
+}
+
+impl ComparisonScope<'_> {
+    fn includes(self, member: &str) -> bool {
+        match self {
+            Self::AllMembers => true,
+            Self::Member { name, .. } => name == member,
+        }
+    }
+}
+
+/// Waits until the responding members in `scope` have compared their old data with a state of the
+/// cluster that is at least as new as `status`. Returns their facts by name.
 pub(super) async fn compared_facts(
     client: &Client,
     status: &ClusterStatus,
-    single_member: Option<(&str, &[PathBuf])>,
+    scope: ComparisonScope<'_>,
 ) -> Result<BTreeMap<String, MemberFacts>, Failure> {
     // The comparisons must include all that the leader or the responding node has applied.
     let required_index = status
@@ -42,22 +57,20 @@ pub(super) async fn compared_facts(
         .filter(|member| member.name == status.leader)
         .filter_map(|leader| leader.applied)
         .fold(status.applied, u64::max);
-    let files = single_member.map(|(_, files)| files);
-    let is_wanted = |name: &str| single_member.is_none_or(|(member, _)| member == name);
 
     let check = async || {
         let mut members = member_facts(client, &status.node).await?;
-        members.retain(|name, _| is_wanted(name));
+        members.retain(|name, _| scope.includes(name));
 
         let wanted_members = status
             .members
             .iter()
-            .filter(|member| is_wanted(&member.name));
+            .filter(|member| scope.includes(&member.name));
         for member in wanted_members {
             let name = &member.name;
             let problem = match members.get(name) {
                 None if member.reachable => "is still starting, or does not respond in time",
-                Some(facts) if is_comparing(facts, required_index, files) => {
+                Some(facts) if is_comparing(facts, required_index, scope) => {
                     "has not compared its old data with the cluster"
                 }
                 _ => continue,
@@ -70,36 +83,36 @@ pub(super) async fn compared_facts(
     wait_until("Comparing the old data", COMPARISON_TIMEOUT, check).await
 }
 
-/// Returns whether a member has yet to compare `files` with the cluster as of the log index
-/// `required_index`. `None` stands for all of its old data.
-fn is_comparing(facts: &MemberFacts, required_index: u64, files: Option<&[PathBuf]>) -> bool {
+/// Returns whether a member has yet to compare the old data in `scope` with the cluster as of the
+/// log index `required_index`.
+fn is_comparing(facts: &MemberFacts, required_index: u64, scope: ComparisonScope<'_>) -> bool {
     // A member without a site, or with an older release, never compares.
     let Some(data) = &facts.former_data else {
         return false;
     };
 
-    let has_file = |file: &PathBuf| {
-        data.snapshots
+    let compared_snapshots = &data.snapshots;
+    let is_compared = |file: &PathBuf| {
+        compared_snapshots
             .iter()
             .any(|snapshot| Path::new(&snapshot.file).file_name() == file.file_name())
     };
-    let lacks_file = match files {
-        Some(files) => !files.iter().all(has_file),
-        // The member has compared before it had listed the files of its snapshot schedule.
-        None => data.awaits_listing,
+    let may_lack_files = match scope {
+        ComparisonScope::Member { files, .. } => !files.iter().all(is_compared),
+        // This flag is set if the member has not yet looked through its scheduled snapshots.
+        ComparisonScope::AllMembers => data.awaits_listing,
     };
-
-    if lacks_file {
+    if may_lack_files {
         return true;
     }
 
-    // A member with a snapshot schedule may find old data later, once it has applied the takeover.
-    // For any other member, an empty search is final.
+    // The index is 0 until the member has looked for old data.
     let compared_index = data.applied;
-    let has_searched = compared_index > 0;
-    let has_found_nothing = data.snapshots.is_empty();
+    let has_no_old_data = compared_index > 0 && compared_snapshots.is_empty();
+    // Without old data there is nothing to wait for. But a member with a snapshot schedule may
+    // still find some, once it has applied the takeover.
     let has_schedule = facts.snapshots.is_some();
-    if has_searched && has_found_nothing && !has_schedule {
+    if has_no_old_data && !has_schedule {
         return false;
     }
 

@@ -16,9 +16,10 @@ use keswick_config::ClusterConfig;
 use keswick_node::{NodeError, RecoveryMode, data_directory, former_directory, recover};
 use keswick_state_machine::level::TAKEOVER_RESTORES_LEVEL;
 use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
+use keswick_wire::diagnosis::FormerSnapshot;
 
 use super::args::RejoinArgs;
-use super::former_data::{compared_facts, print_differences, print_uncompared};
+use super::former_data::{ComparisonScope, compared_facts, print_differences, print_uncompared};
 use super::{config_with_site, current_status, print_line, rejected_leader};
 use crate::args::positional::Arguments;
 use crate::cluster::{required_config, reset, snapshot};
@@ -301,21 +302,14 @@ async fn compare(
     name: &str,
     files: &[PathBuf],
 ) -> Result<(), Failure> {
-    let facts = compared_facts(client, status, Some((name, files)))
-        .await?
-        .remove(name);
-    let snapshots = facts
+    // The member itself compares the policies, identities and key states of each file.
+    let scope = ComparisonScope::Member { name, files };
+    let facts = compared_facts(client, status, scope).await?.remove(name);
+    let member_comparisons = facts
         .and_then(|facts| facts.former_data)
         .unwrap_or_default()
         .snapshots;
 
-    // `can_restore` is whether `kes key restore` works now. During a takeover, which the status
-    // shows by listing the excluded members, it needs a certain feature level.
-    let is_takeover_over = status.takeover_excluded.is_empty();
-    let can_restore = is_takeover_over
-        || status
-            .level
-            .is_some_and(|level| level >= u64::from(TAKEOVER_RESTORES_LEVEL));
     if status.keys_elsewhere {
         print_line(
             "The keys are in an external keystore, and were not compared. Keep the first site's \
@@ -326,50 +320,70 @@ async fn compare(
     print_uncompared(client).await?;
 
     for file in files {
-        // Compare the keys with a dry run of a merge.
-        let mut key_advice = Vec::new();
-        if !status.keys_elsewhere {
-            let is_dry_run = true;
-            let summary = client
-                .merge_snapshot(file, is_dry_run)
-                .await
-                .or_failure("failed to compare the old data with the cluster: ")?;
-            let output = Output::detect();
-            super::print_text(&snapshot::merge_text(&output, file, &summary, is_dry_run))?;
-            key_advice = next_steps(&summary, file, can_restore);
-        }
-
-        // The member itself has compared the policies, identities and key states.
-        let comparison = snapshots
+        let member_comparison = member_comparisons
             .iter()
             .find(|comparison| Path::new(&comparison.file).file_name() == file.file_name());
-        match comparison {
-            Some(comparison) if comparison.error.is_none() => {
-                print_differences(comparison)?;
-                let is_identical = comparison.differences.is_empty() && key_advice.is_empty();
-                if is_identical {
-                    print_archive_advice(file, status)?;
-                }
-            }
-            failed_or_missing => {
-                let reason = failed_or_missing
-                    .and_then(|comparison| comparison.error.as_deref())
-                    .unwrap_or("it is stopped, or runs an older release");
-                print_labeled_error(
-                    "WARNING:",
-                    &format!(
-                        "keep '{}': {name} has not compared its policies, identities and key \
-                         states ({reason})",
-                        file.display()
-                    ),
-                );
-            }
-        }
+        compare_file(client, status, name, file, member_comparison).await?;
+    }
+    Ok(())
+}
 
-        key_advice.iter().try_for_each(|step| print_line(step))?;
+/// Compares the keys of the snapshot `file` with the cluster, and prints the result together with
+/// the `member_comparison` that the member `name` has made of everything else.
+async fn compare_file(
+    client: &Client,
+    status: &ClusterStatus,
+    name: &str,
+    file: &Path,
+    member_comparison: Option<&FormerSnapshot>,
+) -> Result<(), Failure> {
+    // Compare the keys with a dry run of a merge.
+    let mut key_advice = Vec::new();
+    if !status.keys_elsewhere {
+        let is_dry_run = true;
+        let summary = client
+            .merge_snapshot(file, is_dry_run)
+            .await
+            .or_failure("failed to compare the old data with the cluster: ")?;
+        let output = Output::detect();
+        super::print_text(&snapshot::merge_text(&output, file, &summary, is_dry_run))?;
+        key_advice = next_steps(&summary, file, can_restore_keys(status));
     }
 
-    Ok(())
+    match member_comparison {
+        Some(comparison) if comparison.error.is_none() => {
+            print_differences(comparison)?;
+            let is_identical = comparison.differences.is_empty() && key_advice.is_empty();
+            if is_identical {
+                print_archive_advice(file, status)?;
+            }
+        }
+        failed_or_missing => {
+            let reason = failed_or_missing
+                .and_then(|comparison| comparison.error.as_deref())
+                .unwrap_or("it is stopped, or runs an older release");
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "keep '{}': {name} has not compared its policies, identities and key \
+                     states ({reason})",
+                    file.display()
+                ),
+            );
+        }
+    }
+
+    key_advice.iter().try_for_each(|step| print_line(step))
+}
+
+/// Returns whether `kes key restore` works now. During a takeover, it needs a certain feature
+/// level.
+fn can_restore_keys(status: &ClusterStatus) -> bool {
+    let is_takeover_over = status.takeover_excluded.is_empty();
+    is_takeover_over
+        || status
+            .level
+            .is_some_and(|level| level >= u64::from(TAKEOVER_RESTORES_LEVEL))
 }
 
 /// Tells the operator that the cluster lacks nothing of the snapshot `file`.
@@ -413,7 +427,8 @@ fn next_steps(summary: &MergeSummary, file: &Path, can_restore: bool) -> Vec<Str
              name' in operate/merge.md.",
         ),
         (summary.deleted.count, &restore),
-        // `removed` counts the restorable keys of the file that the cluster lacks altogether.
+        // The cluster lacks both kinds of keys. The `missing` ones are in use in the snapshot, and
+        // the `removed` ones are deleted there, but restorable.
         (summary.missing.count + summary.removed.count, &merge),
     ];
     steps

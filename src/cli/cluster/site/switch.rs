@@ -68,7 +68,7 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
         }
     }
 
-    warn_about_voters(&client, &[]).await;
+    warn_about_voters(&client, /* removed */ &[]).await;
     print_line(&format!("Site {site} has all voters."))
 }
 

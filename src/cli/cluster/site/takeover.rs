@@ -20,7 +20,7 @@ use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::MemberFacts;
 
 use super::args::{EndTakeoverArgs, TakeOverArgs};
-use super::former_data::{compared_facts, print_differences, print_uncompared};
+use super::former_data::{ComparisonScope, compared_facts, print_differences, print_uncompared};
 use super::{config_with_site, current_status, print_line};
 use crate::args::positional::Arguments;
 use crate::cluster::required_config;
@@ -252,7 +252,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
 /// should not end yet.
 async fn find_obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
     // Only the members that respond have an entry.
-    let facts_by_member = compared_facts(client, status, /* single_member */ None).await?;
+    let facts_by_member = compared_facts(client, status, ComparisonScope::AllMembers).await?;
     let was_excluded = |name: &String| status.takeover_excluded.contains(name);
 
     let silent_rejoined_members = status

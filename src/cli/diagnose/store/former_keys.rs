@@ -3,9 +3,13 @@
 //! MinIO encrypts its users and settings with its default key, and reads them only at its start. If
 //! the former default key is unusable, nothing else shows the fault until the next restart.
 //!
-//! No server records former default keys, so they can only be guessed from two signs: the key's
-//! name, and the protection against removal that `kes access grant` gives a default key when it
-//! replaces it. In this file, *the store* is the examined object store, MinIO.
+//! No server records former default keys, so they can only be guessed from two signs:
+//!
+//! * The key's name looks like that of a default key.
+//! * The key is protected against removal. When `kes access grant` replaces a default key, it
+//!   protects the old one.
+//!
+//! In this file, *the store* is the examined object store, MinIO.
 
 use std::time::Duration;
 
@@ -60,6 +64,7 @@ impl FormerKeys {
         names.sort_unstable();
 
         let disabled = disabled_keys(client, &names).await?;
+        // Look up the second sign, the protection, together with the policies of the object stores.
         let default_keys = DefaultKeys::find(client, &disabled).await;
         for name in disabled {
             if is_named_as_default(&name, default_key) {
@@ -67,7 +72,8 @@ impl FormerKeys {
                 continue;
             }
 
-            // A key whose check has failed or timed out also counts as possibly needed.
+            // This call prints a warning for a key that a store may need, and returns `true`. It
+            // also returns `true` if the lookup has failed or timed out.
             let may_be_needed_by_a_store = default_keys.warn_if_store_may_need(&name);
             if may_be_needed_by_a_store {
                 self.disabled.push(name);

@@ -35,9 +35,9 @@ pub(super) struct ClusterKey {
     pub(super) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
     pub(super) has_removed_key: bool,
-    /// Whether the current key was created after the removal of a restorable key of this name. The
-    /// order matters, because a migration also leaves a removed key. That one is a copy of the
-    /// current key, and was removed after its creation.
+    /// Whether the current key was created after the removal of a restorable key of this name. If
+    /// the current key is older than the removal, the removed key is only a copy of it, left over
+    /// from a move of the keys to another keystore.
     pub(super) is_recreated: bool,
     /// Versions for which the cluster has recently refused requests, as far as it reports them.
     refused_versions: BTreeSet<u32>,
@@ -149,8 +149,8 @@ impl ClusterKey {
         }
     }
 
-    /// Returns the steps that make the key `name` usable, or `None` if the cluster shows no reason
-    /// why it isn't.
+    /// Returns the steps that make the key `name` usable, or `None` if the cluster shows no problem
+    /// with the key.
     pub(super) fn repair_of_key(&self, name: &str) -> Option<String> {
         let step = match self.current.as_ref().ok()? {
             Some(key) if key.state == KeyState::Disabled => format!("run 'kes key enable {name}'"),
@@ -170,36 +170,32 @@ impl ClusterKey {
     /// Returns a fingerprint of the key for the file of `--resume`: one string for the key itself,
     /// and one for each version. Returns `None` if the state of the key is unknown.
     ///
-    /// A rotation only adds a string, and any other change replaces one. A resumed scan can thus
-    /// detect the changes that make its earlier results invalid.
+    /// The strings have the forms `key TIME STATE`, `1 STATE`, `2 TIME STATE` and so on.
+    ///
+    /// With `--resume`, a scan of the objects continues an earlier run, whose results are invalid
+    /// if the key has changed. A rotation is harmless, and only adds a string. Any other change
+    /// replaces a string, which the scan notices.
     pub(super) fn version_states(&self) -> Option<BTreeSet<String>> {
         let Some(key) = self.current.as_ref().ok()? else {
             return Some(BTreeSet::from(["missing".to_owned()]));
         };
 
         let text = |state: &KeyState| String::from(state.clone());
-        // A key that was never rotated lists no versions, but has an enabled version 1. The first
-        // rotation must not change the string of that version, so it includes no date.
-        let first_version = |state: &KeyState| format!("1 {}", text(state));
-        let implicit_first_version = key
-            .versions
-            .is_empty()
-            .then(|| first_version(&KeyState::Enabled));
-        let versions = key.versions.iter().map(|version| match version.version {
-            1 => first_version(&version.state),
+        let mut states = BTreeSet::from([format!("key {} {}", key.created_at, text(&key.state))]);
+        // A key lists its versions only after its first rotation. Version 1 has no date here, so
+        // that its string is the same before and after that rotation.
+        if key.versions.is_empty() {
+            states.insert(format!("1 {}", text(&KeyState::Enabled)));
+        }
+        states.extend(key.versions.iter().map(|version| match version.version {
+            1 => format!("1 {}", text(&version.state)),
             number => format!("{number} {} {}", version.created_at, text(&version.state)),
-        });
-        let key_state = format!("key {} {}", key.created_at, text(&key.state));
-        Some(
-            versions
-                .chain(implicit_first_version)
-                .chain([key_state])
-                .collect(),
-        )
+        }));
+        Some(states)
     }
 
     /// Returns the steps that make old objects of the key `name` readable, or `None` if the cluster
-    /// shows no reason why they aren't.
+    /// shows no problem with the key.
     pub(super) fn repair_of_objects(&self, name: &str) -> Option<String> {
         if let Some(steps) = self.repair_of_key(name) {
             return Some(steps);
@@ -274,7 +270,8 @@ mod tests {
 
     #[test]
     fn the_harmless_merge_comes_before_the_final_addition_of_a_removed_key() {
-        let steps = ClusterKey::protected("a", true)
+        // Adding the removed key can't be undone, so the advice names it last.
+        let steps = ClusterKey::protected("a", /* has_removed_key */ true)
             .repair_of_objects("a")
             .unwrap();
 

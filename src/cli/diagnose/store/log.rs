@@ -14,9 +14,9 @@ use futures_util::{StreamExt as _, stream};
 use keswick_providers::aws::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
 use tokio::time::timeout;
 
-/// Number of logs that are read at a time. Each read has a side effect: from then on until its
-/// restart, MinIO logs every error one more time. Reads that overlap count as one, so reading many
-/// logs at once keeps this effect small.
+/// Number of logs that are read at a time. Each read makes MinIO log one more duplicate of every
+/// later error, until it restarts. Concurrent reads add only one duplicate together, so read many
+/// logs at once.
 const PARALLEL_LOGS: usize = 32;
 
 /// Timeout for the log of one server of a distributed MinIO, whose address may not be reachable.
@@ -85,6 +85,7 @@ async fn read_server(store: &InspectedStore, url: &str) -> Result<LogView, Gap> 
 /// Returns the servers whose log is full: those that have sent at least [`LOG_ENTRIES_MAX`] entries
 /// of their own. An entry that several servers have sent doesn't count for any of them.
 fn full_servers(views: &[(String, LogView)]) -> Vec<String> {
+    // A view has only the hashes of its entries.
     let mut seen_entries = HashSet::<u64>::new();
     let mut shared_entries = HashSet::<u64>::new();
     for (_, view) in views {

@@ -84,11 +84,14 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         }
         kms => Box::pin(StoreSettings::read(&store, &scope, kms, args)).await,
     };
+
+    // Look up the store's current and former keys in the cluster.
     let (mut cluster_keys, cluster_stores_keys) = tokio::join!(
         keys::look_up(&client, settings.keys().into_keys().collect()),
         cluster_stores_keys(&client)
     );
-    // The search looks at disabled and removed keys, which an external keystore doesn't have.
+    // Former default keys only matter if they are disabled or removed, and an external keystore has
+    // no such keys.
     let former_keys = if cluster_stores_keys {
         Box::pin(FormerKeys::find(&client, &settings)).await
     } else {
@@ -105,6 +108,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         None => None,
     };
     let coverage = Box::pin(read_objects(&scanner, journal.as_mut(), args)).await?;
+
+    // The scan is over, so take its results out of the scanner.
     let problem_file = scanner.problem_file.map(RefCell::into_inner);
     let mut buckets: Vec<_> = scanner
         .buckets
@@ -112,8 +117,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         .map(RefCell::into_inner)
         .collect();
 
-    // Send no more requests after Ctrl-C. `block_on` has received that signal too, and would end
-    // the command without its report as soon as the command waits for anything.
+    // Send no more requests after Ctrl-C. The CLI's top-level runner, `crate::block_on`, has
+    // received that signal too. At the next wait, it would end the command without a report.
     if coverage != Coverage::Interrupted {
         Box::pin(follow_up_on_problems(
             &store,

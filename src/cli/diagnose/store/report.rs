@@ -39,7 +39,8 @@ pub(super) struct StoreReport {
     pub(super) is_resumable: bool,
     /// When the first run began, in RFC 3339 format. It is `None` unless this run continues a scan.
     pub(super) continued_from: Option<String>,
-    /// The keys of the settings and of unreadable objects, by name.
+    /// The encryption keys that the store's settings or its unreadable objects name, with their
+    /// state in the cluster.
     pub(super) cluster_keys: BTreeMap<String, ClusterKey>,
     /// Disabled and removed keys that may once have been MinIO's default key.
     pub(super) former_keys: FormerKeys,
@@ -54,13 +55,13 @@ impl StoreReport {
             .buckets
             .iter()
             .any(|bucket| bucket.gap.as_ref().is_some_and(Gap::is_temporary));
-        // If the buckets could not be listed, this run has not continued the earlier ones at all.
+        // Without the list of buckets, this run has not read any object.
         let lacks_buckets = self.settings.bucket_gap.is_some();
         self.coverage != Coverage::All || lacks_buckets || has_temporary_gap
     }
 
     /// Returns the steps that make old objects of `key` readable, or `None` if the key is unknown
-    /// or the cluster shows no reason why they aren't.
+    /// or the cluster shows no problem with it.
     pub(super) fn repair_of_objects(&self, key: Option<&str>) -> Option<String> {
         self.cluster_keys.get(key?)?.repair_of_objects(key?)
     }
@@ -75,6 +76,7 @@ impl StoreReport {
         use super::settings::KeyTest;
 
         let name = || "minio-default".to_owned();
+        let default_key = ClusterKey::protected(&name(), /* has_removed_key */ false);
         Self {
             address: "https://store".to_owned(),
             is_unverified: false,
@@ -98,7 +100,7 @@ impl StoreReport {
             coverage: Coverage::Sample,
             is_resumable: false,
             continued_from: None,
-            cluster_keys: [(name(), ClusterKey::protected(&name(), false))].into(),
+            cluster_keys: [(name(), default_key)].into(),
             former_keys: FormerKeys::default(),
             can_protect_keys: true,
         }

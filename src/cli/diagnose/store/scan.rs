@@ -44,6 +44,9 @@ const SAMPLE_OBJECTS: usize = 10;
 /// this time share one round of probes.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
 
+/// Number of real failures after which a request is given up.
+const REAL_FAILURES_MAX: u8 = 2;
+
 /// Why reading has stopped early.
 pub(super) enum Stop {
     /// The store is unavailable, and the time to wait for it is over.
@@ -90,8 +93,41 @@ impl FailureKind {
 /// A version that has no result yet.
 struct Pending {
     version: ObjectVersion,
-    /// Whether an attempt has had a real failure since the last outage.
-    has_failed: bool,
+    /// Number of real failures since the last outage.
+    real_failures: u8,
+}
+
+/// Progress of the search for objects with content in one bucket.
+#[derive(Default)]
+struct SampleSearch {
+    /// Start of the next page. `None` before the first page, and after the last one.
+    next_page: Option<PageMarker>,
+    listed_count: usize,
+    has_skipped_remote_objects: bool,
+}
+
+impl SampleSearch {
+    fn page_size(&self) -> usize {
+        match self.listed_count {
+            0 => SAMPLE_ENTRIES,
+            count => PAGE_ENTRIES.min(SAMPLE_ENTRIES_MAX - count),
+        }
+    }
+
+    /// Explains why the search has ended without a sample. Returns `None` if the bucket simply has
+    /// no content.
+    fn gap(&self) -> Option<Gap> {
+        if self.has_skipped_remote_objects {
+            let cause = "the sample has found only objects in a remote tier";
+            return Some(Gap::new(Obstacle::Tier, cause));
+        }
+        if self.next_page.is_some() {
+            let count = self.listed_count;
+            let cause = format!("the first {count} entries are empty or delete markers");
+            return Some(Gap::new(Obstacle::NoSample, cause));
+        }
+        None
+    }
 }
 
 /// Reads objects. Its results stay valid if the work is cancelled.
@@ -180,49 +216,39 @@ impl<'a> Scanner<'a> {
     /// why no sample was read, or `None` if one was read or the bucket has no content at all.
     async fn read_sample(&self, bucket: &RefCell<BucketScan>) -> Result<Option<Gap>, Stop> {
         let name = bucket.borrow().name.clone();
-        let mut start = None;
-        let mut listed_count = 0;
-        let mut has_skipped_remote_objects = false;
+        let mut search = SampleSearch::default();
 
         loop {
-            let page_size = match listed_count {
-                0 => SAMPLE_ENTRIES,
-                _ => PAGE_ENTRIES.min(SAMPLE_ENTRIES_MAX - listed_count),
-            };
-            let mut page = match self.list(&name, start.as_ref(), page_size).await? {
+            let page_size = search.page_size();
+            let mut page = match self
+                .list(&name, search.next_page.as_ref(), page_size)
+                .await?
+            {
                 Ok(page) => page,
                 Err(gap) => return Ok(Some(gap)),
             };
-            listed_count += page_size;
+            search.listed_count += page_size;
 
             page.versions.retain(|version| !version.is_empty);
             if !self.reads_tiers {
-                has_skipped_remote_objects |= page.versions.iter().any(|version| version.is_remote);
+                search.has_skipped_remote_objects |=
+                    page.versions.iter().any(|version| version.is_remote);
                 page.versions.retain(|version| !version.is_remote);
             }
             // Read one object at a time, because the buckets are already sampled in parallel.
             self.read(bucket, sample_of(page.versions), /* parallel */ 1)
                 .await?;
-            if bucket.borrow().object_count() > 0 {
+            // `read` has counted its results in `bucket`.
+            let has_sample = bucket.borrow().object_count() > 0;
+            if has_sample {
                 return Ok(None);
             }
 
-            start = page.next;
-            if start.is_none() || listed_count >= SAMPLE_ENTRIES_MAX {
-                break;
+            search.next_page = page.next;
+            if search.next_page.is_none() || search.listed_count >= SAMPLE_ENTRIES_MAX {
+                return Ok(search.gap());
             }
         }
-
-        if has_skipped_remote_objects {
-            let cause = "the sample has found only objects in a remote tier";
-            return Ok(Some(Gap::new(Obstacle::Tier, cause)));
-        }
-        let has_unlisted_entries = start.is_some();
-        if has_unlisted_entries {
-            let cause = format!("the first {listed_count} entries are empty or delete markers");
-            return Ok(Some(Gap::new(Obstacle::NoSample, cause)));
-        }
-        Ok(None)
     }
 
     /// Reads every version of every object that no earlier run has read. Appends each finished page
@@ -288,7 +314,7 @@ impl<'a> Scanner<'a> {
         start: Option<&PageMarker>,
         count: usize,
     ) -> Result<Result<VersionPage, Gap>, Stop> {
-        let mut has_failed = false;
+        let mut real_failures = 0;
         let result = loop {
             let gap = match self.store.versions(bucket, self.prefix, start, count).await {
                 Ok(page) => break Ok(page),
@@ -297,11 +323,13 @@ impl<'a> Scanner<'a> {
 
             let rejection = is_rejection(&gap).then_some(&gap);
             let was_outage = self.outages.wait(bucket, rejection).await?;
-            has_failed = match FailureKind::of(was_outage, rejection) {
-                FailureKind::Real if has_failed => break Err(gap),
-                FailureKind::Real => true,
-                FailureKind::Outage | FailureKind::Rejection => false,
-            };
+            match FailureKind::of(was_outage, rejection) {
+                FailureKind::Real => real_failures += 1,
+                FailureKind::Outage | FailureKind::Rejection => real_failures = 0,
+            }
+            if real_failures == REAL_FAILURES_MAX {
+                break Err(gap);
+            }
         };
 
         self.outages.record_progress();
@@ -325,7 +353,7 @@ impl<'a> Scanner<'a> {
             .into_iter()
             .map(|version| Pending {
                 version,
-                has_failed: false,
+                real_failures: 0,
             })
             .collect();
 
@@ -345,27 +373,21 @@ impl<'a> Scanner<'a> {
             }
             let was_outage = self.outages.wait(&page.bucket, rejection).await?;
 
-            for (item, reading) in failures {
-                let Pending {
-                    version,
-                    has_failed,
-                } = item;
-                let kind = FailureKind::of(was_outage, rejection_in(&reading));
-                let has_failed = match kind {
-                    FailureKind::Real if has_failed => {
-                        self.record(bucket, version, reading, &mut page)?;
-                        continue;
-                    }
-                    FailureKind::Real => true,
+            for (mut item, reading) in failures {
+                match FailureKind::of(was_outage, rejection_in(&reading)) {
+                    FailureKind::Real => item.real_failures += 1,
                     // The outage may also have caused the earlier failure, so start counting again.
-                    FailureKind::Outage => false,
-                    // Unlike in `list`, an earlier real failure still counts after a rejection.
-                    FailureKind::Rejection => has_failed,
-                };
-                pending.push_front(Pending {
-                    version,
-                    has_failed,
-                });
+                    FailureKind::Outage => item.real_failures = 0,
+                    // Keep the count: objects that time out cause rejections themselves, because
+                    // they open the client's circuit breaker.
+                    FailureKind::Rejection => {}
+                }
+
+                if item.real_failures == REAL_FAILURES_MAX {
+                    self.record(bucket, item.version, reading, &mut page)?;
+                } else {
+                    pending.push_front(item);
+                }
             }
         }
         Ok(page)
@@ -418,7 +440,7 @@ impl<'a> Scanner<'a> {
             .store
             .read_object(bucket, &item.version, self.reads_tiers)
             .await?;
-        if item.has_failed
+        if item.real_failures > 0
             && let ObjectState::Unreadable { key, .. } = &mut reading.state
         {
             *key = self.store.key_of(bucket, &item.version).await;

@@ -3,7 +3,9 @@
 //!
 //! A node is either *local* or a *service*. A local node runs on this machine from its folder in
 //! the directory, whose path is its `home`. A service is installed on a host of its own, where its
-//! files are in [`SERVICE_HOME`]. The *authority* is the directory's own CA.
+//! files are in [`SERVICE_HOME`]. The *authority* is the directory's own CA. [`Deployed`] is the
+//! directory's record of what Ansible has installed. It flags a service as `is_new` until that
+//! service has joined the cluster.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,9 +40,10 @@ pub(super) fn new_config(
         // List the members of the cluster, and the nodes that are still waiting to join it.
         let mut deployed = Deployed::read(&args.directory)?;
         deployed.nodes.retain(|_, other| other.is_new);
+        let joining_nodes = &deployed.nodes;
         config.add_missing_members(&status.members)?;
         config.retain_members(|name| {
-            status.member(name).is_some() || deployed.nodes.contains_key(name)
+            status.member(name).is_some() || joining_nodes.contains_key(name)
         })?;
     }
 
@@ -74,19 +77,20 @@ pub(super) fn write_node(
 ) -> Result<(), Failure> {
     let folder = directory.join(&node.name);
 
-    // Unless the authority signs for them, local nodes share one certificate, so that clients need
-    // no new one.
+    // A service always gets its own key pair. So does a local node if the authority has signed the
+    // model's certificate. Any other local node shares the model's key pair, which clients trust
+    // already.
     let authority = trusted_authority(directory)?;
     let model_uses_authority = authority
         .as_ref()
         .is_some_and(|authority| uses_certificate_of(model, authority));
-    let shares_certificate = !is_service(node) && !model_uses_authority;
+    let gets_own_key_pair = is_service(node) || model_uses_authority;
 
     let mut contents = BTreeMap::<PathBuf, _>::new();
     let mut folders = vec![folder.clone()];
     for (setting, path) in config.named_files()? {
         let file = path.file_name().unwrap_or_default();
-        match action_for(&setting, &path, node, model, shares_certificate) {
+        match action_for(&setting, &path, node, model, gets_own_key_pair) {
             PathAction::CreateFolder => folders.push(folder.join(file)),
             PathAction::CopyFromModel => {
                 contents.insert(folder.join(file), files::read(&model.directory.join(file))?);
@@ -99,7 +103,7 @@ pub(super) fn write_node(
         }
     }
 
-    if !shares_certificate {
+    if gets_own_key_pair {
         let (key, chain) = with_warnings(|warnings| {
             new_key_pair(authority.as_ref(), &served_names(node, others), warnings)
         })?;
@@ -134,7 +138,7 @@ fn action_for(
     path: &Path,
     node: &PlannedNode,
     model: &NodeConfig,
-    shares_certificate: bool,
+    gets_own_key_pair: bool,
 ) -> PathAction {
     let is_local = !is_service(node);
     let runtime_folder = Path::new(node.home.as_deref().unwrap_or(SERVICE_HOME));
@@ -143,11 +147,13 @@ fn action_for(
         return PathAction::CreateFolder;
     }
 
-    let gets_new_key_pair = matches!(setting, "tls.key" | "tls.cert") && !shares_certificate;
+    // `write_node` generates these two files.
+    let is_generated = matches!(setting, "tls.key" | "tls.cert") && gets_own_key_pair;
     // Each node has its own data and its own key for the audit log.
     let is_per_node = setting == "cluster.path" || setting.starts_with("audit.file.");
+    // A local node reads a file outside of its folder at the same path as the model.
     let is_shared_on_machine = is_local && !is_in_own_folder;
-    if gets_new_key_pair || is_per_node || is_shared_on_machine {
+    if is_generated || is_per_node || is_shared_on_machine {
         return PathAction::Skip;
     }
 
@@ -156,8 +162,10 @@ fn action_for(
     if model.directory.join(file).is_file() {
         PathAction::CopyFromModel
     } else if is_in_own_folder || is_secret {
+        // The node needs the file, but the model's folder doesn't have it.
         PathAction::AskOperatorToCopy
     } else {
+        // Assume that the host provides the file, as it does for the system's certificates.
         PathAction::Skip
     }
 }

@@ -27,28 +27,21 @@ pub(super) fn plan(
     existing: Option<&NodeConfig>,
     nodes: &[NodeConfig],
 ) -> Result<PlannedNode, Failure> {
-    let model = existing.unwrap_or(&nodes[0]);
+    let model = &nodes[0];
     if let Some(site) = &args.site {
         check_site(site, existing, model).map_err(usage)?;
     }
 
-    let model_placement = model.node()?;
+    let existing_placement = existing.map(NodeConfig::node).transpose()?;
     let all_placements: Vec<_> = nodes
         .iter()
         .map(NodeConfig::node)
         .collect::<Result<_, _>>()?;
 
-    if existing.is_some() {
-        if let Some(host) = &args.host
-            && !host.eq_ignore_ascii_case(&model_placement.host)
-        {
-            return Err(usage(format!(
-                "the directory already has {name}, on host {}",
-                quote(&model_placement.host)
-            )));
-        }
-        return Ok(model_placement);
+    if let Some(placement) = existing_placement {
+        return keep_placement(name, args, placement);
     }
+
     // No folder has this name, but a node in another folder may have it as its `cluster.name`.
     if nodes.iter().any(|other| other.name() == name) {
         return Err(usage(format!(
@@ -56,12 +49,12 @@ pub(super) fn plan(
         )));
     }
 
+    let model_placement = &all_placements[0];
     let Some(model_home) = &model_placement.home else {
         return plan_service(name, args, model_placement.port, &all_placements);
     };
     // In a copy of the directory, the model's `home` still points into the original.
-    let runs_from_this_directory = model.runs_from_this_directory();
-    if !runs_from_this_directory {
+    if !model.runs_from_this_directory() {
         return Err(usage(format!(
             "this is a copy: {} runs from {}; use that directory",
             model_placement.name,
@@ -73,6 +66,23 @@ pub(super) fn plan(
 
 fn usage(message: String) -> Failure {
     Failure::usage(COMMAND, message)
+}
+
+/// Returns the `placement` of the existing node `name`. Fails if `--host` contradicts it.
+fn keep_placement(
+    name: &str,
+    args: &AddArgs,
+    placement: PlannedNode,
+) -> Result<PlannedNode, Failure> {
+    if let Some(host) = &args.host
+        && !host.eq_ignore_ascii_case(&placement.host)
+    {
+        return Err(usage(format!(
+            "the directory already has {name}, on host {}",
+            quote(&placement.host)
+        )));
+    }
+    Ok(placement)
 }
 
 /// Places a local node in a folder beside `model_home`, with ports of its own.
@@ -129,7 +139,8 @@ fn plan_service(
     })
 }
 
-/// Returns the port for another local node. A removed member keeps its port, and may still run.
+/// Returns the port for another local node. Looks at all folders, including those of removed
+/// members, because such a node may still run.
 fn next_port(directory: &Path) -> Result<u16, Failure> {
     let entries = directory
         .read_dir()
@@ -142,7 +153,7 @@ fn next_port(directory: &Path) -> Result<u16, Failure> {
         .map(|node| node.port)
         .fold(0, u16::max)
         .checked_add(PORT_STEP);
-    // The node also needs the following port, for other nodes.
+    // Leave room for `port + 1`, at which the node listens for the other nodes.
     client_port
         .filter(|port| *port < u16::MAX)
         .ok_or_else(|| refused("no higher port is left for another node"))

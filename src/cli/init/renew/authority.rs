@@ -71,10 +71,9 @@ impl Directory<'_> {
         ))
     }
 
-    /// Returns whether the file for clients has no certificate that `authority` has superseded.
-    pub(super) fn trusts_nothing_outdated(&self, authority: &Authority) -> bool {
-        !self
-            .trusted
+    /// Returns whether the file for clients has a certificate that `authority` has superseded.
+    pub(super) fn trusts_outdated(&self, authority: &Authority) -> bool {
+        self.trusted
             .iter()
             .any(|der| self.is_outdated(authority, der))
     }
@@ -144,7 +143,7 @@ impl Directory<'_> {
                 _ if !is_signed_by(authority, &node.certificate) => {
                     // Advise `--switch` only while it would be accepted, which is as long as
                     // clients trust an outdated certificate.
-                    if self.trusts_nothing_outdated(authority) {
+                    if !self.trusts_outdated(authority) {
                         "has no certificate of the current authority; run 'kes cert renew' first"
                     } else {
                         "has no certificate of the current authority; renew it first with \
@@ -156,7 +155,7 @@ impl Directory<'_> {
                 }
                 // A local node reads its new files from the directory, but a remote node that was
                 // not reached may still have its former ones.
-                None if !node.is_local && !force => {
+                None if !node.reads_files_in_place && !force => {
                     "was not reached; if it has its new files, or was removed, use '--force'"
                 }
                 _ => continue,

@@ -9,6 +9,9 @@
 //! which are in the module `authority`: `--new-authority` creates the *next* authority and adds it
 //! to `servers.crt`, `--switch` renews the nodes with it, and `--drop-old` removes the former
 //! certificates from `servers.crt`. `--cancel` undoes the first step.
+//!
+//! The certificate of a former authority is *outdated* while it is still in `servers.crt`, and
+//! *dropped* once it was removed from there.
 
 mod authority;
 mod clocks;
@@ -46,6 +49,8 @@ use crate::terminal::output::{
 /// Runs `kes cert renew`.
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let path = &args.directory;
+    // A removed node may have joined again without an update of the directory. Correct the
+    // directory first, so that this node is renewed too.
     loaded_directory::add_rejoined_to_lists(path).await;
     let all_configs = NodeConfig::read_all(path)?;
     // Don't verify the nodes' certificates: they may have expired, which this command repairs.
@@ -59,7 +64,8 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     let comparison = Comparison::new(path, &all_configs, cluster);
 
     let configs = select(args, all_configs, &comparison)?;
-    check_differences(args, &configs, &comparison)?;
+    refuse_if_outdated(args, &configs, &comparison)?;
+    warn_of_differences(args, &comparison);
     print_warnings(clock_warning(&comparison));
 
     let mut directory = Directory {
@@ -86,6 +92,28 @@ pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
     Output::detect().print(&run_step(args, &directory, &comparison)?)
 }
 
+/// The step that the flags select. They exclude each other.
+enum Step {
+    Renew,
+    NewAuthority,
+    Switch,
+    DropOld,
+}
+
+impl Step {
+    fn of(args: &RenewArgs) -> Self {
+        if args.new_authority {
+            Self::NewAuthority
+        } else if args.switch {
+            Self::Switch
+        } else if args.drop_old {
+            Self::DropOld
+        } else {
+            Self::Renew
+        }
+    }
+}
+
 /// Performs the step that `args` selects. Returns the instructions for the user.
 fn run_step(
     args: &RenewArgs,
@@ -94,29 +122,20 @@ fn run_step(
 ) -> Result<String, Failure> {
     // Whether a new authority was created, and waits for `--switch`.
     let has_next = files::exists(&directory.path.join(NEXT_AUTHORITY_FILE))?;
-    if args.new_authority {
-        return directory.introduce_authority();
-    }
-    if args.switch && has_next {
-        return directory.switch_authority(comparison);
-    }
-    if args.drop_old && has_next {
-        return Err(refused(
+    match (Step::of(args), &directory.authority) {
+        (Step::NewAuthority, _) => directory.introduce_authority(),
+        (Step::Switch, _) if has_next => directory.switch_authority(comparison),
+        (Step::DropOld, _) if has_next => Err(refused(
             "the nodes do not use the new authority yet; use '--switch' first",
-        ));
+        )),
+        (_, None) => introduce_first_authority(args, directory, has_next),
+        (Step::Renew, Some(authority)) => directory.renew(authority, Renewal::Routine),
+        (Step::Switch, Some(authority)) => resume_switch(directory, authority),
+        (Step::DropOld, Some(authority)) => {
+            check_next_authority_not_lost(directory, authority)?;
+            directory.drop_old(authority, args.force)
+        }
     }
-
-    let Some(authority) = &directory.authority else {
-        return introduce_first_authority(args, directory, has_next);
-    };
-    if args.drop_old {
-        check_next_authority_not_lost(directory, authority)?;
-        return directory.drop_old(authority, args.force);
-    }
-    if args.switch {
-        return resume_switch(directory, authority);
-    }
-    directory.renew(authority, Renewal::Routine)
 }
 
 /// Gives a directory without an authority its first one. Fails if the directory had an authority
@@ -146,7 +165,7 @@ fn introduce_first_authority(
 /// current one, but may not have renewed all nodes.
 fn resume_switch(directory: &Directory<'_>, authority: &Authority) -> Result<String, Failure> {
     check_next_authority_not_lost(directory, authority)?;
-    if directory.trusts_nothing_outdated(authority) {
+    if !directory.trusts_outdated(authority) {
         return Err(refused(
             "there is no new authority to switch to; begin with '--new-authority'",
         ));
@@ -208,8 +227,8 @@ fn select(
 }
 
 /// Fails if the directory is outdated in a way that the selected step would spread to nodes or
-/// clients. Warns of other differences from the running cluster.
-fn check_differences(
+/// clients.
+fn refuse_if_outdated(
     args: &RenewArgs,
     nodes: &[NodeConfig],
     comparison: &Comparison,
@@ -227,6 +246,8 @@ fn check_differences(
             .any(|name| !names_in_directory.contains(name) && !args.add_name.contains(name))
     };
 
+    let is_unforced_drop = args.drop_old && !args.force;
+    let are_members_unknown = comparison.cluster.is_err();
     let would_spread = |difference: DifferenceKind, affected_node: &str| match difference {
         // The cluster's authority was replaced, but not in this copy of the directory.
         DifferenceKind::Authority => true,
@@ -235,16 +256,17 @@ fn check_differences(
             .any(|node| node.name() == affected_node && loses_name(node)),
         // The directory lacks a member, or marks it as removed. That member may still use a
         // certificate that `--drop-old` would make clients reject.
-        DifferenceKind::MissingMember | DifferenceKind::MarkedMember => {
-            args.drop_old && !args.force
-        }
-        // The admin's identity differs. If the cluster therefore hasn't listed its members, the
-        // directory may lack one of them.
-        DifferenceKind::Admin => args.drop_old && !args.force && comparison.cluster.is_err(),
+        DifferenceKind::MissingMember | DifferenceKind::MarkedMember => is_unforced_drop,
+        // A cluster with another admin may refuse to list its members, so a member that the
+        // directory lacks would go unnoticed.
+        DifferenceKind::Admin => is_unforced_drop && are_members_unknown,
         _ => false,
     };
-    comparison.refuse(would_spread)?;
+    Ok(comparison.refuse(would_spread)?)
+}
 
+/// Warns of members that the renewal may miss.
+fn warn_of_differences(args: &RenewArgs, comparison: &Comparison) {
     print_warnings(
         comparison.warnings(&[DifferenceKind::MissingMember, DifferenceKind::MarkedMember]),
     );
@@ -262,7 +284,6 @@ fn check_differences(
             ));
         }
     }
-    Ok(())
 }
 
 /// Why the certificates of the nodes are renewed.
@@ -284,7 +305,7 @@ struct Node {
     /// The certificates that earlier renewals have replaced.
     former: Vec<Certificate>,
     /// Whether the node reads the files in its directory, so that nothing has to be copied.
-    is_local: bool,
+    reads_files_in_place: bool,
     /// The certificate of the running node, or `None` if the node was not reached.
     presented: Option<Certificate>,
 }
@@ -306,13 +327,21 @@ impl Directory<'_> {
         nodes
             .iter()
             .all(|node| match comparison.presented.get(&node.name()) {
-                Some(Ok(chain)) => {
-                    !has_keswick_issuer(&chain[0])
-                        && !self.trusted.contains(&chain[0])
-                        && verifies(&self.trusted, chain, None)
-                }
+                Some(Ok(chain)) => self.is_from_operator_ca(&chain[0]) && self.is_trusted(chain),
                 _ => false,
             })
+    }
+
+    /// Returns whether the operator's own CA has issued a node's `certificate`. A certificate that
+    /// is itself in `servers.crt` doesn't count, because that is how clients trust a self-signed
+    /// one.
+    fn is_from_operator_ca(&self, certificate: &Certificate) -> bool {
+        !has_keswick_issuer(certificate) && !self.trusted.contains(certificate)
+    }
+
+    /// Returns whether clients accept `chain`, for any of its names.
+    fn is_trusted(&self, chain: &[Certificate]) -> bool {
+        verifies(&self.trusted, chain, /* host */ None)
     }
 
     /// Reads the certificates of a node from the directory. Fails if this command can't renew them:
@@ -324,10 +353,10 @@ impl Directory<'_> {
         let name = &planned.name;
         let mut chain = read_certificates(&file)?;
 
-        let is_local = config.reads_own_key_pair();
+        let reads_files_in_place = config.reads_own_key_pair();
         // Nothing installs files for a node on this machine, so it must read those in its folder.
         let runs_on_this_machine = planned.home.is_some();
-        if runs_on_this_machine && !is_local {
+        if runs_on_this_machine && !reads_files_in_place {
             return Err(refused(&format!(
                 "'tls.key' and 'tls.cert' of {name} do not name the files in {}",
                 self.quoted_path(name)
@@ -336,7 +365,7 @@ impl Directory<'_> {
 
         // A node that was not a member while the authority was replaced still has a certificate of
         // the dropped authority. Accept no other chain that clients don't trust.
-        if !verifies(&self.trusted, &chain, None)
+        if !self.is_trusted(&chain)
             && !key_pairs::is_from_dropped_authority(self.path, &config, &chain)
         {
             return Err(refused(&format!(
@@ -348,7 +377,7 @@ impl Directory<'_> {
         }
 
         let certificate = chain.swap_remove(0);
-        if !has_keswick_issuer(&certificate) && !self.trusted.contains(&certificate) {
+        if self.is_from_operator_ca(&certificate) {
             return Err(refused(&format!(
                 "{} is from your own CA; renew it there",
                 file.display()
@@ -365,7 +394,7 @@ impl Directory<'_> {
             planned,
             certificate,
             former,
-            is_local,
+            reads_files_in_place,
             presented: None,
         })
     }
@@ -384,7 +413,7 @@ impl Directory<'_> {
             None => return Ok(None),
             Some(Ok(chain)) => chain[0].clone(),
             Some(Err(error)) => {
-                if !node.is_local {
+                if !node.reads_files_in_place {
                     let warning = format!(
                         "it is unknown which certificate {name} uses ({url}: {error}); do not \
                          install new files over those of your own CA"
@@ -453,7 +482,11 @@ impl Directory<'_> {
                     )
                 })?
             };
-            Output::detect().print(&format!("{result}{}", self.installation(node)))?;
+            let message = match self.installation_steps(node) {
+                Some(steps) => format!("{result}. {steps}"),
+                None => format!("{result}\n"),
+            };
+            Output::detect().print(&message)?;
         }
 
         self.instructions_after_renewal(authority)
@@ -466,24 +499,30 @@ impl Directory<'_> {
             return false;
         }
 
-        let mut certificates = node.presented.iter().chain([&node.certificate]);
-        certificates.any(|der| !is_signed_by(authority, der) && !self.has_dropped_issuer(der))
+        let is_from_other_issuer = |der: &&Certificate| !is_signed_by(authority, der);
+        // Clients reject a certificate of a dropped authority anyway.
+        node.presented
+            .iter()
+            .chain([&node.certificate])
+            .filter(is_from_other_issuer)
+            .any(|der| !self.has_dropped_issuer(der))
     }
 
     /// Returns whether `certificate` is from a former authority that clients no longer trust.
     fn has_dropped_issuer(&self, certificate: &Certificate) -> bool {
-        has_keswick_issuer(certificate)
-            && !verifies(&self.trusted, slice::from_ref(certificate), None)
+        has_keswick_issuer(certificate) && !self.is_trusted(slice::from_ref(certificate))
     }
 
     /// Returns how to install the renewed certificates, and which step comes next.
     fn instructions_after_renewal(&self, authority: &Authority) -> Result<String, Failure> {
         let next_step = if files::exists(&self.path.join(NEXT_AUTHORITY_FILE))? {
+            // A next authority waits for `--switch`, so its predecessor has signed the new
+            // certificates.
             format!(
                 "The former authority has signed. Once clients trust the new one, run:\n\n    {}\n",
                 self.command("--switch")
             )
-        } else if !self.trusts_nothing_outdated(authority) {
+        } else if self.trusts_outdated(authority) {
             format!(
                 "Clients still accept the former certificates. To end that, run this when all \
                  nodes have new ones:\n\n    {}\n",
@@ -495,7 +534,7 @@ impl Directory<'_> {
                 .to_owned()
         };
 
-        let with_ansible = if self.nodes.iter().all(|node| node.is_local) {
+        let with_ansible = if self.nodes.iter().all(|node| node.reads_files_in_place) {
             String::new()
         } else {
             format!(
@@ -522,11 +561,11 @@ impl Directory<'_> {
             .is_ok_and(|deployed| deployed.nodes.values().any(|node| !node.files.is_empty()))
     }
 
-    /// Returns the end of the message about `node`: how to install its key pair, if that is needed.
-    fn installation(&self, node: &Node) -> String {
+    /// Returns how to install the key pair of `node` by hand, or `None` if that is not needed.
+    fn installation_steps(&self, node: &Node) -> Option<String> {
         let PlannedNode { name, host, .. } = &node.planned;
-        if node.is_local || self.uses_playbooks() {
-            return "\n".to_owned();
+        if node.reads_files_in_place || self.uses_playbooks() {
+            return None;
         }
 
         let install = |setting, file| {
@@ -541,11 +580,11 @@ impl Directory<'_> {
             )
         };
 
-        format!(
-            ". Copy two files to {host}, and run there:\n{}{}",
+        Some(format!(
+            "Copy two files to {host}, and run there:\n{}{}",
             install("tls.key", KEY_FILE),
             install("tls.cert", CERTIFICATE_FILE)
-        )
+        ))
     }
 
     /// Returns this command with `flag`.

@@ -91,17 +91,8 @@ impl Copier<'_> {
         let is_signing_key = SigningKeyType::parse(&info.kind).is_some();
 
         if !info.allows_backup() {
-            // Allowing a backup can't be undone, so look for obstacles first.
-            self.check_name_is_free(name, &info, is_signing_key).await?;
-            if !self.args.make_exportable {
-                return Err(CopyError::Single(
-                    "the key allows no backup; --make-exportable changes that permanently"
-                        .to_owned(),
-                ));
-            }
-            self.source.check_rights(name, &info).await?;
-            self.check_private_keys(name, &info).await?;
-
+            self.check_may_become_exportable(name, &info, is_signing_key)
+                .await?;
             if self.args.dry_run {
                 return Ok("would be made exportable and copied");
             }
@@ -118,39 +109,85 @@ impl Copier<'_> {
             allow_sign_only: self.args.allow_sign_only,
             ..BackupRequest::default()
         };
-        let cluster_has_copy = async || self.is_copied(name, &request, is_signing_key).await;
-        let was_copied_before = cluster_has_copy().await?;
-        if self.args.dry_run {
-            return Ok(if was_copied_before {
-                "already copied"
-            } else {
-                "would be copied"
-            });
-        }
-
-        let ciphertexts = self.test_ciphertexts(name, &key, &info).await?;
-        if !was_copied_before {
-            match self.cluster.import_backup(name, &request).await {
-                // A retry of this request, or an interrupted run, may have created the key in the
-                // meantime.
-                Err(error) if error.is_api(400, KEY_EXISTS) && cluster_has_copy().await? => {}
-                import_result => import_result?,
+        let was_copied_before = self
+            .cluster_has_match(name, &request, is_signing_key)
+            .await?;
+        if !self.args.dry_run {
+            let ciphertexts = self.test_ciphertexts(name, &key, &info).await?;
+            if !was_copied_before {
+                self.import(name, &request, is_signing_key).await?;
             }
+            if is_signing_key {
+                self.check_signing_copy(name, &request).await?;
+            }
+            self.check_decrypts(name, ciphertexts).await?;
         }
 
-        // A signing key has no test ciphertexts, so compare it with the backup instead.
-        if is_signing_key && !cluster_has_copy().await? {
-            return Err(CopyError::Single(
-                "the key was removed from the cluster during the copy".to_owned(),
-            ));
-        }
-
-        self.check_decrypts(name, ciphertexts).await?;
         Ok(if was_copied_before {
             "already copied"
+        } else if self.args.dry_run {
+            "would be copied"
         } else {
             "copied"
         })
+    }
+
+    /// Looks for all obstacles to a copy that show without a backup, because allowing backups can't
+    /// be undone.
+    async fn check_may_become_exportable(
+        &self,
+        name: &str,
+        info: &TransitKeyInfo,
+        is_signing_key: bool,
+    ) -> Result<(), CopyError> {
+        self.check_name_is_free(name, info, is_signing_key).await?;
+        if !self.args.make_exportable {
+            return Err(CopyError::Single(
+                "the key allows no backup; --make-exportable changes that permanently".to_owned(),
+            ));
+        }
+        self.source.check_rights(name, info).await?;
+        self.check_private_keys(name, info).await
+    }
+
+    /// Imports the backup in `request`. Also succeeds if the cluster has the same key by now, which
+    /// a retry or an interrupted run may have created.
+    async fn import(
+        &self,
+        name: &str,
+        request: &BackupRequest,
+        is_signing_key: bool,
+    ) -> Result<(), CopyError> {
+        let Err(error) = self.cluster.import_backup(name, request).await else {
+            return Ok(());
+        };
+        if error.is_api(400, KEY_EXISTS)
+            && self
+                .cluster_has_match(name, request, is_signing_key)
+                .await?
+        {
+            return Ok(());
+        }
+        Err(error.into())
+    }
+
+    /// Proves the copy of a signing key, which has no test ciphertexts, by comparing it with the
+    /// backup in `request`.
+    async fn check_signing_copy(
+        &self,
+        name: &str,
+        request: &BackupRequest,
+    ) -> Result<(), CopyError> {
+        let is_signing_key = true;
+        if self
+            .cluster_has_match(name, request, is_signing_key)
+            .await?
+        {
+            return Ok(());
+        }
+        Err(CopyError::Single(
+            "the key was removed from the cluster during the copy".to_owned(),
+        ))
     }
 
     /// Checks that the cluster could import the key `name`, which allows no backup yet.
@@ -160,15 +197,18 @@ impl Copier<'_> {
         info: &TransitKeyInfo,
         is_signing_key: bool,
     ) -> Result<(), CopyError> {
-        // In a request without a backup, the cluster checks only the name and these two settings.
+        // There is no backup to send yet. Without one, the cluster checks only that it could import
+        // a key with these two settings, and any imported key of this name is a match.
         let settings = BackupRequest {
             is_protected: !info.deletion_allowed,
             has_retired_versions: info.has_retired_versions(),
             ..BackupRequest::default()
         };
 
-        // A key that allows no backup has never been copied, so a match must be another key.
-        let is_name_taken = self.is_copied(name, &settings, is_signing_key).await?;
+        // A match can't be an earlier copy of this key, because copying needs a backup.
+        let is_name_taken = self
+            .cluster_has_match(name, &settings, is_signing_key)
+            .await?;
         if is_name_taken {
             return Err(CopyError::Single(
                 "cluster: another imported key has this name".to_owned(),
@@ -177,9 +217,10 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Returns whether the cluster has the key `name`. Fails if that key differs from `request`, or
-    /// if the cluster could not import it.
-    async fn is_copied(
+    /// Compares `request` with the cluster, without changing anything. Returns `true` if the
+    /// cluster has a matching key `name`, and `false` if it could import one. Fails if it has a
+    /// different key, or could not import this one.
+    async fn cluster_has_match(
         &self,
         name: &str,
         request: &BackupRequest,

@@ -32,6 +32,8 @@ use crate::unchecked::OrReport as _;
 /// together with a signature.
 const MESSAGE_BYTES_MAX: usize = 700 << 10;
 
+const VERIFY_COMMAND: &str = "kes key verify";
+
 pub(super) async fn sign(
     KeySignArgs {
         out,
@@ -44,13 +46,15 @@ pub(super) async fn sign(
     let client = connect::connect(&args.keys.connection)?.client;
     let (key_type, _) = describe(&client, name, &context).await?;
 
-    let request = build_request(args, key_type, input, None)?;
+    let request = build_request(
+        args, key_type, input, /* hash_of_signature_file */ None,
+    )?;
     let response = client.sign(name, &request).await.or_failure(&context)?;
 
     match out {
         Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(&response.signature),
         Some(path) => Ok(files::write_public(path, &response.signature, *force)?),
-        None => Output::detect().print_json(&response, false),
+        None => Output::detect().print_json(&response, /* may_indent */ false),
     }
 }
 
@@ -60,32 +64,8 @@ pub(super) async fn verify(
         common: args,
     }: &KeyVerifyArgs,
 ) -> Result<(), Failure> {
-    const COMMAND: &str = "kes key verify";
-
-    let (name, input) = open_input(COMMAND, args)?;
-    let file = signature
-        .as_deref()
-        .ok_or_else(|| Failure::usage(COMMAND, "no signature specified; use --signature"))?;
-    if input_file::is_standard_input(file)
-        && args
-            .input
-            .file
-            .as_deref()
-            .is_some_and(input_file::is_standard_input)
-    {
-        return Err(Failure::usage(
-            COMMAND,
-            "only one of --in and --signature can be standard input",
-        ));
-    }
-
-    let signature = SignatureFile::parse(files::read_input(file)?.expose());
-    if signature.bytes.is_empty() {
-        return Err(Failure::Refused(format!(
-            "the signature file '{}' is empty",
-            file.display()
-        )));
-    }
+    let (name, input) = open_input(VERIFY_COMMAND, args)?;
+    let signature = read_signature(signature.as_deref(), args)?;
 
     let context = format!("failed to verify with {}: ", quote(name));
     let client = connect::connect(&args.keys.connection)?.client;
@@ -95,7 +75,7 @@ pub(super) async fn verify(
     let mut request = SignatureRequest {
         signature: signature.bytes,
         salt_length: Some("auto".to_owned()),
-        ..build_request(args, key_type, input, signature.default_hash)?
+        ..build_request(args, key_type, input, signature.implied_hash)?
     };
 
     // If neither the user nor the file names a version, try all enabled ones, newest first.
@@ -112,7 +92,10 @@ pub(super) async fn verify(
         request.version = Some(version);
         if client.verify(name, &request).await.or_failure(&context)? {
             return if args.keys.json {
-                output.print_json(&json!({ "valid": true, "version": version }), false)
+                output.print_json(
+                    &json!({ "valid": true, "version": version }),
+                    /* may_indent */ false,
+                )
             } else {
                 output.print(&format!(
                     "The signature is valid for version {version} of {}\n",
@@ -123,22 +106,59 @@ pub(super) async fn verify(
     }
 
     if args.keys.json {
-        output.print_json(&json!({ "valid": false }), false)?;
+        output.print_json(&json!({ "valid": false }), /* may_indent */ false)?;
     }
 
     // No version has matched. Name the options that were used, because a valid signature is also
     // rejected if they differ from those of the signer.
+    let options = describe_options(&request, args, key_type);
+    Err(Failure::Refused(format!(
+        "the signature is not valid for {versions_text} of {}{options}",
+        quote(name)
+    )))
+}
+
+/// Reads the signature in `file`, which is the value of `--signature`.
+fn read_signature(file: Option<&Path>, args: &SignatureArgs) -> Result<SignatureFile, Failure> {
+    let usage = |message: &str| Failure::usage(VERIFY_COMMAND, message);
+    let file = file.ok_or_else(|| usage("no signature specified; use --signature"))?;
+    let is_message_on_stdin = args
+        .input
+        .file
+        .as_deref()
+        .is_some_and(input_file::is_standard_input);
+    if input_file::is_standard_input(file) && is_message_on_stdin {
+        return Err(usage(
+            "only one of --in and --signature can be standard input",
+        ));
+    }
+
+    let signature = SignatureFile::parse(files::read_input(file)?.expose());
+    if signature.bytes.is_empty() {
+        return Err(Failure::Refused(format!(
+            "the signature file '{}' is empty",
+            file.display()
+        )));
+    }
+    Ok(signature)
+}
+
+/// Returns the hash function and the padding of `request` as flags, for the end of an error
+/// message.
+fn describe_options(
+    request: &SignatureRequest,
+    args: &SignatureArgs,
+    key_type: SigningKeyType,
+) -> String {
     let mut options = request
         .hash_algorithm
+        .as_ref()
         .map(|hash| format!(", with --hash {hash}"))
         .unwrap_or_default();
     if key_type.is_rsa() {
         options += &format!(" --padding {}", args.padding.as_deref().unwrap_or("pss"));
     }
-    Err(Failure::Refused(format!(
-        "the signature is not valid for {versions_text} of {}{options}",
-        quote(name)
-    )))
+    options
 }
 
 pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
@@ -172,7 +192,7 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
     if args.keys.json {
         output.print_json(
             &json!({ "type": key_type.as_str(), "version": key.version, "public_key": text }),
-            false,
+            /* may_indent */ false,
         )
     } else {
         output.print(&text)
@@ -264,13 +284,13 @@ fn open_input<'a>(
 }
 
 /// Builds a request with the digest of `input`, or with all of `input` if the key type signs whole
-/// messages. The hash function is that of `--hash`, or else `default_hash`, or else the default of
-/// the key type.
+/// messages. The hash function is that of `--hash`, or else `hash_of_signature_file`, or else the
+/// default of the key type.
 fn build_request(
     args: &SignatureArgs,
     key_type: SigningKeyType,
     input: impl Read,
-    default_hash: Option<HashAlgorithm>,
+    hash_of_signature_file: Option<HashAlgorithm>,
 ) -> Result<SignatureRequest, Failure> {
     let refuse = |problem: &str| {
         Err(Failure::Refused(format!(
@@ -283,29 +303,35 @@ fn build_request(
     }
 
     let read_error = files::failed("read", args.input.file.as_deref().unwrap_or(Path::new("-")));
-    // A key type without a default hash function signs the whole message, and not a digest.
-    let hash = key_type
-        .default_hash()
-        .map(|key_hash| args.hash.or(default_hash).unwrap_or(key_hash));
-    let mut message = Vec::new();
-    if let Some(hash) = hash {
-        message = hash
-            .digest_stream(BufReader::with_capacity(1 << 16, input))
-            .map_err(read_error)?;
-    } else if args.hash.is_some() {
-        return refuse("take no --hash");
-    } else {
-        input
-            .take(MESSAGE_BYTES_MAX as u64 + 1)
-            .read_to_end(&mut message)
-            .map_err(read_error)?;
-        if message.len() > MESSAGE_BYTES_MAX {
-            return refuse(
-                "sign at most 700 KiB; sign a file with checksums instead, or use an ECDSA or RSA \
-                 key",
-            );
+    let (message, hash) = match key_type.default_hash() {
+        // This key type signs a digest.
+        Some(hash_of_key_type) => {
+            let hash = args
+                .hash
+                .or(hash_of_signature_file)
+                .unwrap_or(hash_of_key_type);
+            let digest = hash
+                .digest_stream(BufReader::with_capacity(1 << 16, input))
+                .map_err(read_error)?;
+            (digest, Some(hash))
         }
-    }
+        // The other key types sign the whole message.
+        None if args.hash.is_some() => return refuse("take no --hash"),
+        None => {
+            let mut message = Vec::new();
+            input
+                .take(MESSAGE_BYTES_MAX as u64 + 1)
+                .read_to_end(&mut message)
+                .map_err(read_error)?;
+            if message.len() > MESSAGE_BYTES_MAX {
+                return refuse(
+                    "sign at most 700 KiB; sign a file with checksums instead, or use an ECDSA or \
+                     RSA key",
+                );
+            }
+            (message, None)
+        }
+    };
 
     Ok(SignatureRequest {
         message,
@@ -322,9 +348,9 @@ struct SignatureFile {
     bytes: Vec<u8>,
     /// Key version that has made the signature, or `None` if the file does not name it.
     version: Option<u32>,
-    /// The default hash function of the API that has made the signature, if it is not that of the
-    /// key.
-    default_hash: Option<HashAlgorithm>,
+    /// The hash function that the file's format suggests. Vault's transit API defaults to SHA-256
+    /// for all key types. `None` for the other formats.
+    implied_hash: Option<HashAlgorithm>,
 }
 
 impl SignatureFile {
@@ -338,20 +364,20 @@ impl SignatureFile {
             return Self {
                 bytes: response.signature,
                 version: Some(response.version),
-                default_hash: None,
+                implied_hash: None,
             };
         }
         if let Ok(Some((version, bytes))) = parse_signature(text) {
             return Self {
                 bytes,
                 version: Some(version),
-                default_hash: Some(HashAlgorithm::Sha256),
+                implied_hash: Some(HashAlgorithm::Sha256),
             };
         }
         Self {
             bytes: base64::decode(text).unwrap_or_else(|_| content.to_vec()),
             version: None,
-            default_hash: None,
+            implied_hash: None,
         }
     }
 }

@@ -1,6 +1,9 @@
-//! Migrates 1,000 keys to and from the fakes of Azure and GCP with their limits, in scaled time:
-//! with `kes migrate`, and with the live migration of a server. If `KES_TEST_LARGE_MIGRATIONS` is
-//! set, each test also migrates 10,000 keys.
+//! Migrates 1,000 keys to and from the fakes of Azure and GCP with their limits: with
+//! `kes migrate`, and with the live migration of a server. If `KES_TEST_LARGE_MIGRATIONS` is set,
+//! each test also migrates 10,000 keys.
+//!
+//! The tests pause Tokio's clock, and `scale_time` advances it in small steps whenever all tasks
+//! are idle. Waiting a minute for a quota therefore takes only milliseconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +39,8 @@ impl Service {
 
     fn gcp() -> Self {
         let fake = RunningFake::<gcp::State>::start();
-        fake.state().apply_limits(Duration::from_secs(60));
+        let listing_lag = Duration::from_secs(60);
+        fake.state().apply_limits(listing_lag);
         Self::Gcp(fake)
     }
 
@@ -80,8 +84,9 @@ impl Service {
         Arc::new(store)
     }
 
-    /// Returns the number of listings of all secrets that were begun, by counting the requests for
-    /// their second page.
+    /// Returns the number of listings of all secrets that were begun. Both fakes answer the first
+    /// request of a listing with an empty page and the continuation token 0, so this counts the
+    /// requests with that token.
     fn listings(&self) -> usize {
         let is_second_page = |line: &&String| {
             line.ends_with("/secrets?api-version=7.5&skiptoken=0") || line.contains("&pageToken=0&")
