@@ -146,16 +146,18 @@ impl<R: Replica> Claims<R> {
             KeyLocation::InCluster | KeyLocation::Elsewhere => false,
         };
 
-        while self.replica.with_state(is_paused) {
-            // Wait for the next log entry, and then check again.
+        loop {
+            // Read the index before the state, so that the wait below misses no entry.
             index = self.replica.applied_index().max(index);
+            if !self.replica.with_state(is_paused) {
+                return Ok(());
+            }
+
             // The wait fails only if this node will never apply another entry.
             if !self.replica.wait_for_applied(index.saturating_add(1)).await {
                 return Err(ClusterError::NotMember.into());
             }
         }
-
-        Ok(())
     }
 
     /// Takes over the lock on a key name from `holder`. Returns `None` if `holder` no longer holds
