@@ -25,7 +25,7 @@ impl UnreportedKeyUses {
     }
 
     /// Waits until [`Self::record_use`] has been called since this method last returned.
-    pub async fn until_recorded(&self) {
+    pub async fn until_queued(&self) {
         self.recorded.notified().await;
     }
 

@@ -78,7 +78,7 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
         }
 
         // Warn of the opposite mismatch too: configured services that have not wrapped the key.
-        if let Some(problem) = key.unable_services(&services) {
+        if let Some(problem) = key.unused_services_warning(&services) {
             lines.push(Line::Warning(format!(
                 "{problem}; use the root key file of the cluster's nodes, or run 'kes cluster \
                  root-key wrap'"

@@ -38,7 +38,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_config as config;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::comparison::{KeyComparison, find_keys, is_written_value, read_key};
-use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
+use keswick_keystore::migration::{check_usable, mark_complete, mark_incomplete};
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::{KeyStore, StoreError};
 
@@ -252,7 +252,7 @@ impl Migration<'_> {
     /// Returns whether the target has the mark of a migration, or its marks can't be read. A server
     /// refuses to use it in both cases.
     async fn may_target_be_marked(&self) -> bool {
-        check_in_use(self.to).await.is_err()
+        check_usable(self.to).await.is_err()
     }
 
     /// Checks that the target has every valid key that the source has now.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use keswick_config::{Config, KeystoreConfig};
 use keswick_keystore::KeyStore;
-use keswick_keystore::migration::{KeystoreUnusable, check_in_use};
+use keswick_keystore::migration::{KeystoreUnusable, check_usable};
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_node::NodeError;
 use keswick_node::keystore::open;
@@ -44,7 +44,7 @@ pub(crate) async fn open_source(
 async fn why_unusable(store: &dyn KeyStore) -> Option<String> {
     // The waiter retries only an `Err`, so return that only for a failed request.
     let find_migration_mark = || async {
-        match check_in_use(store).await {
+        match check_usable(store).await {
             Ok(()) => Ok(None),
             Err(KeystoreUnusable::Store(request_error)) => Err(request_error),
             Err(mark) => Ok(Some(mark)),

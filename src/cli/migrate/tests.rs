@@ -240,12 +240,12 @@ async fn the_target_stays_incomplete_until_every_key_was_read() {
     };
     let to = MemoryStore::new();
     assert_eq!(migrate(&from, &to, "*", OnConflict::Fail).await, Ok(1));
-    assert!(check_in_use(&to).await.is_err());
+    assert!(check_usable(&to).await.is_err());
     assert_eq!(
         migrate(&from.inner, &to, "*", OnConflict::Skip).await,
         Ok(1)
     );
-    check_in_use(&to).await.expect("complete");
+    check_usable(&to).await.expect("complete");
 }
 
 #[tokio::test]
@@ -398,12 +398,12 @@ async fn a_new_target_is_marked_incomplete_until_all_keys_are_copied() {
     };
     let result = migrate(&from, &to, "*", OnConflict::Fail).await;
     assert!(result.is_err());
-    check_in_use(&to).await.expect_err("incomplete");
+    check_usable(&to).await.expect_err("incomplete");
     let to = to.inner;
     migrate(&from, &to, "*", OnConflict::Skip)
         .await
         .expect("migrated");
-    check_in_use(&to).await.expect("complete");
+    check_usable(&to).await.expect("complete");
 }
 
 #[test]

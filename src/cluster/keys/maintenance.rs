@@ -260,7 +260,7 @@ impl<R: Replica> RaftKeyStore<R> {
     async fn record_uses_of_idle_keys(&self, unreported: &UnreportedKeyUses) {
         loop {
             // Wait until a request has put a new use into the queue.
-            unreported.until_recorded().await;
+            unreported.until_queued().await;
 
             let (uses_of_idle_keys, other_uses): (Vec<_>, _) = self.raft.with_state(|state| {
                 unreported.take().into_iter().partition(|key_use| {

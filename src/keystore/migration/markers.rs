@@ -333,7 +333,7 @@ fn check_markers(store: &dyn KeyStore, marker_texts: &MarkerTexts) -> Result<(),
 /// # Errors
 ///
 /// [`KeystoreUnusable`] if `store` is marked or can't be read. The message says what to do.
-pub async fn check_in_use(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> {
+pub async fn check_usable(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> {
     check_markers(store, &read_both(store).await?)
 }
 

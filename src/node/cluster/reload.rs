@@ -210,7 +210,7 @@ impl RunningCluster {
         if let Some(current) = &*self.external.load_full()
             && opening == KeystoreOpening::Unchanged
         {
-            next.continue_after(current);
+            next.inherit_proof_from(current);
         }
 
         if !must_have_same_keys {

@@ -14,7 +14,7 @@ use keswick_cluster::SnapshotDestination;
 use keswick_config::{self as config, Config, KeystoreConfig, MigrateConfig};
 use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
-use keswick_keystore::migration::{check_in_use, check_pair};
+use keswick_keystore::migration::{check_pair, check_usable};
 use keswick_keystore::{Extension, KeyStore, StoreError};
 use keswick_storage::{DataDir, DirError};
 use keswick_wire::diagnosis::FolderFacts;
@@ -252,7 +252,7 @@ async fn check_migration_state(
     match open_stores {
         [from, to] => check_pair(&**from, &**to).await?,
         // There is no migration, or the directory of its new keystore doesn't exist yet.
-        [store] => match check_in_use(&**store).await {
+        [store] => match check_usable(&**store).await {
             Err(error) if error.is_access_denied() => findings.unchecked.push(
                 "whether a migration is unfinished, because the keystore denies access to its \
                  markers"

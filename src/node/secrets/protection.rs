@@ -67,7 +67,7 @@ impl KeyProtection {
 
     /// Returns a warning about the `configured` services that have not wrapped the key. Returns
     /// `None` if all have.
-    pub fn unable_services(&self, configured: &[String]) -> Option<String> {
+    pub fn unused_services_warning(&self, configured: &[String]) -> Option<String> {
         let names = configured
             .iter()
             .map(String::as_str)

@@ -204,7 +204,7 @@ impl RootKeyMonitor {
         // that if there are several lines, because the operator may be in the middle of replacing a
         // service.
         if let [line] = lines
-            && let Some(problem) = line.unable_services(&services.names())
+            && let Some(problem) = line.unused_services_warning(&services.names())
         {
             tracing::warn!("{problem}; {WRAP_OR_REMOVE_SERVICE}");
         }

@@ -276,7 +276,7 @@ impl ConfiguredRootKeys {
                     warnings.extend(problems);
 
                     let service_warning = KeyProtection::Wrapped(wrapped.clone())
-                        .unable_services(&self.services.names());
+                        .unused_services_warning(&self.services.names());
                     warnings.extend(
                         service_warning
                             .map(|problem| format!("{problem}; {WRAP_OR_REMOVE_SERVICE}")),

@@ -297,7 +297,7 @@ impl UnsealServices {
                 Some(Err(problem)) => {
                     problems.push(format!("root key {}: {problem}", wrapped.id()));
                 }
-                // `KeyProtection::unable_services` reports the services that have not wrapped the
+                // `KeyProtection::unused_services_warning` reports the services that have not wrapped the
                 // key.
                 None => {}
             }

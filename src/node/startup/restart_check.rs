@@ -231,7 +231,8 @@ impl FileCheck {
             .filter(|key| !key.unconfigured_services(&self.services).is_empty())
             .map(|key| key.describe_for(&self.services));
         // Warn if a service is configured, but has not protected the active key, so can't open it.
-        let unused_service_warning = active.and_then(|key| key.unable_services(&self.services));
+        let unused_service_warning =
+            active.and_then(|key| key.unused_services_warning(&self.services));
 
         Some(ConfiguredSecrets {
             root_keys: keys.iter().map(|key| key.id().to_string()).collect(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use keswick_base::secret::SecretString;
 use keswick_crypto::key_version::encoded_test_key;
 use keswick_keystore::KeyStore;
-use keswick_keystore::migration::{LiveMigration, check_in_use};
+use keswick_keystore::migration::{LiveMigration, check_usable};
 use keswick_keystore::testing::memory::MemoryStore;
 use keswick_providers::azure::{AzureAuthMethod, AzureConfig, AzureEnvironment, AzureStore};
 use keswick_providers::gcp::{AmbientCredentials, GcpSettings, GcpStore};
@@ -152,7 +152,7 @@ async fn round_trip(service: &Service, method: Method, count: usize) -> [usize; 
         assert!((1..=6).contains(&listings), "{listings} listings");
         // Wait until the quotas are renewed, and the listings show all keys.
         sleep(Duration::from_secs(61)).await;
-        check_in_use(&**to).await.expect("complete");
+        check_usable(&**to).await.expect("complete");
     }
     for key in key_names(count) {
         let copy = destination.get(name(&key)).await.expect("a copy");

@@ -37,7 +37,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// Inherits the proof of `former`, which this keystore replaces in a reload that has not
     /// changed its settings. If `former` was proven, keys are served without a probe for each, so
     /// that a reload during an outage doesn't stop this node.
-    pub fn continue_after(&self, former: &Self) {
+    pub fn inherit_proof_from(&self, former: &Self) {
         let was_proven = {
             let former = former.state();
             match former.status {

@@ -519,11 +519,11 @@ async fn a_reload_does_not_stop_the_only_node_that_reaches_the_keystore() {
     peers.set("node2", FakePeer::Away);
     peers.set("node3", FakePeer::Away);
 
-    // `continue_after` carries over that the keystore was verified. Reload twice, because the
+    // `inherit_proof_from` carries over that the keystore was verified. Reload twice, because the
     // second reload follows a keystore that has only inherited its verification.
     for _ in 0..2 {
         let reloaded = SharedKeyStore::new(Arc::clone(&store), node.members.clone(), Vec::new());
-        reloaded.continue_after(&node);
+        reloaded.inherit_proof_from(&node);
         reloaded.get(name("key")).await.expect("served");
         node = reloaded;
     }

@@ -164,7 +164,7 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
         }
     } else {
         // Any other marker means that the old keystore is incomplete or has been replaced.
-        markers::check_in_use(from).await?;
+        markers::check_usable(from).await?;
     }
 
     // Listings can be outdated, so `find_names` reads each key that only one listing has.

@@ -5,7 +5,7 @@
 //! if a server is configured with only that keystore. A migration writes *markers* into the
 //! keystores, which say that a keystore is incomplete or that its keys have moved.
 //!
-//! `check_in_use` only checks the markers of a keystore. `prepare_for_serving` also removes them,
+//! `check_usable` only checks the markers of a keystore. `prepare_for_serving` also removes them,
 //! as a server does that starts to serve the keystore alone. `ensure_pair` is what a server runs
 //! when it starts with a migration.
 
@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use super::{CutOverError, LiveMigration, MigrationStartError, ensure_distinct, ensure_pair};
 use crate::fs::FsStore;
 use crate::limits::LIVE_CUT_OVER_TIMEOUT;
-use crate::migration::markers::{KeystoreUnusable, check_in_use, prepare_for_serving};
+use crate::migration::markers::{KeystoreUnusable, check_usable, prepare_for_serving};
 use crate::testing::fault_store::{FaultStore, Operation};
 use crate::{KeyStore, StoreError};
 
@@ -331,7 +331,7 @@ async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
     } = &fixture;
     put(&**old, "before", "1").await;
     put(&**migration, "during", "2").await;
-    let check = check_in_use(&**new).await;
+    let check = check_usable(&**new).await;
     assert!(
         matches!(check, Err(KeystoreUnusable::Incomplete { .. })),
         "{check:?}"
@@ -340,21 +340,21 @@ async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
     ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS)
         .await
         .expect("can resume");
-    check_in_use(&**old)
+    check_usable(&**old)
         .await
         .expect("the old keystore is usable");
     fixture.wait_until_complete().await;
-    let check = check_in_use(&**new).await;
+    let check = check_usable(&**new).await;
     assert!(
         matches!(check, Err(KeystoreUnusable::Incomplete { .. })),
         "{check:?}"
     );
 
     migration.cut_over(&**new).await.expect("cut over");
-    check_in_use(&**new)
+    check_usable(&**new)
         .await
         .expect("the new keystore is usable");
-    let check = check_in_use(&**old).await;
+    let check = check_usable(&**old).await;
     assert!(
         matches!(check, Err(KeystoreUnusable::Moved { .. })),
         "{check:?}"
@@ -408,7 +408,7 @@ async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_serv
     let unfinished = start_migration();
     put(&*unfinished.migration, "key", "1").await;
     unfinished.migration.stop().await;
-    let check = check_in_use(&*unfinished.new).await;
+    let check = check_usable(&*unfinished.new).await;
     assert!(matches!(check, Err(KeystoreUnusable::Incomplete { .. })));
 
     // After a stop of a complete migration, the new keystore can be served alone, or the migration
@@ -419,8 +419,8 @@ async fn after_an_orderly_stop_the_migration_resumes_or_the_new_keystore_is_serv
     fixture.migration.stop().await;
     let late = fixture.migration.create(name("late"), value("1")).await;
     assert!(matches!(late, Err(StoreError::Unavailable { .. })));
-    check_in_use(&**new).await.expect("complete");
-    let check = check_in_use(&**old).await;
+    check_usable(&**new).await.expect("complete");
+    let check = check_usable(&**old).await;
     assert!(matches!(check, Err(KeystoreUnusable::PerhapsMoved { .. })));
     ensure_pair(&**old, &**new, REFUSE_MISSING_KEYS)
         .await
@@ -487,7 +487,7 @@ async fn keys_migrate_again_after_the_old_keystore_was_served_alone() {
     again.wait_until_complete().await;
     assert!(has(&**new, "later", "2").await);
     again.migration.cut_over(&**new).await.expect("cut over");
-    check_in_use(&**new)
+    check_usable(&**new)
         .await
         .expect("the new keystore is usable");
 }

@@ -1,14 +1,14 @@
 //! Tests against a vault with quotas, slow deletion and purge protection. They use the real delays,
 //! in scaled time.
 //!
-//! A *marker* is an entry with which a migration labels a keystore as incomplete. `check_in_use`
+//! A *marker* is an entry with which a migration labels a keystore as incomplete. `check_usable`
 //! checks that a keystore may be used, and so fails if it has a marker.
 
 use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
+use keswick_keystore::migration::{check_usable, mark_complete, mark_incomplete};
 use keswick_keystore::replacement::{LookupResult, is_empty, sample_names};
 use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
 use keswick_keystore::testing::memory::MemoryStore;
@@ -59,7 +59,7 @@ async fn the_requests_of_a_server_do_not_grow_with_the_keys() {
             add_key(&vault, &format!("key-{number}"));
         }
         let store = open(&vault).await;
-        check_in_use(&store).await.expect("no marker");
+        check_usable(&store).await.expect("no marker");
         assert!(!is_empty(&store, /* likely names */ &[]).await);
         assert!(matches!(sample_names(&store).await, LookupResult::There(_)));
         store.status().await.expect("up");
@@ -102,7 +102,7 @@ async fn markers_are_written_and_removed_repeatedly_despite_purge_protection() {
     let (store, source) = (open(&vault).await, MemoryStore::new());
     for round in 0..4 {
         mark_incomplete(&store, &source).await.expect("marked");
-        let refused = check_in_use(&open(&vault).await).await.expect_err("marked");
+        let refused = check_usable(&open(&vault).await).await.expect_err("marked");
         assert!(refused.to_string().contains("incomplete"), "{round}");
 
         // An existing marker is not overwritten.
@@ -111,7 +111,7 @@ async fn markers_are_written_and_removed_repeatedly_despite_purge_protection() {
         assert!(matches!(again, Err(StoreError::Exists)), "{again:?}");
 
         mark_complete(&store).await.expect("removed");
-        check_in_use(&open(&vault).await).await.expect("no marker");
+        check_usable(&open(&vault).await).await.expect("no marker");
     }
     assert!(is_empty(&store, /* likely names */ &[]).await);
 }
