@@ -7,6 +7,7 @@ mod current_keys;
 pub(crate) mod essential;
 pub(crate) mod id_stem;
 pub(crate) mod merge;
+mod removal;
 pub(crate) mod removed_keys;
 pub(crate) mod secrets;
 pub(crate) mod settings;
