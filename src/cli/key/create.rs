@@ -8,7 +8,7 @@ use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use serde_json::json;
 
 use super::args::KeyCreateArgs;
-use super::lifecycle::removal_text;
+use super::remove::removal_text;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};

@@ -3,13 +3,17 @@
 pub(crate) mod args;
 pub(crate) mod attributes;
 mod create;
+mod enable_disable;
 mod encryption;
 mod import;
 mod import_vault;
-mod lifecycle;
 mod long_list;
+mod remove;
 pub(crate) mod removed_keys;
+mod rotate;
 mod signing;
+mod status;
+mod version;
 
 use std::io::{self, IsTerminal as _};
 
@@ -18,7 +22,7 @@ use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyVersionDescription;
 
 use self::attributes::attributes_text;
-use self::lifecycle::{last_use_text, status_text};
+use self::status::{last_use_text, status_text};
 use super::args::positional::Arguments;
 use super::args::{DescribeArgs, KeyCommand, KeyListArgs};
 use super::connect;
@@ -35,7 +39,7 @@ pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
         KeyCommand::ImportVault(args) => import_vault::run(args).await,
         KeyCommand::Info(args) => info(args).await,
         KeyCommand::Ls(args) => list(args).await,
-        KeyCommand::Rm(args) => lifecycle::remove(args).await,
+        KeyCommand::Rm(args) => remove::remove(args).await,
         KeyCommand::Encrypt(args) => encryption::encrypt(args).await,
         KeyCommand::Decrypt(args) => encryption::decrypt(args).await,
         KeyCommand::Dek(args) => encryption::dek(args).await,
@@ -44,11 +48,11 @@ pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
         KeyCommand::Sign(args) => signing::sign(args).await,
         KeyCommand::Verify(args) => signing::verify(args).await,
         KeyCommand::Public(args) => signing::public(args).await,
-        KeyCommand::Rotate(args) => lifecycle::rotate(args).await,
-        KeyCommand::Disable(args) => lifecycle::set_enabled(false, args).await,
-        KeyCommand::Enable(args) => lifecycle::set_enabled(true, args).await,
+        KeyCommand::Rotate(args) => rotate::rotate(args).await,
+        KeyCommand::Disable(args) => enable_disable::set_enabled(false, args).await,
+        KeyCommand::Enable(args) => enable_disable::set_enabled(true, args).await,
         KeyCommand::Edit(args) => attributes::edit(args).await,
-        KeyCommand::Version { command } => lifecycle::change_version(command).await,
+        KeyCommand::Version { command } => version::change_version(command).await,
         KeyCommand::Restore(args) => removed_keys::restore(args).await,
         KeyCommand::Purge(args) => removed_keys::purge(args).await,
     }
@@ -67,7 +71,7 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     if key
         .as_ref()
         .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
-        && let Ok(Some(removal)) = lifecycle::removal_text(&client, name).await
+        && let Ok(Some(removal)) = remove::removal_text(&client, name).await
     {
         return Err(Failure::Refused(format!(
             "{context}{KEY_NOT_FOUND}\n{removal}"

@@ -7,7 +7,7 @@ use keswick_wire::key::KeyDescription;
 
 use crate::failure::Failure;
 use crate::key::args::KeyListArgs;
-use crate::key::lifecycle::last_use_text;
+use crate::key::status::last_use_text;
 use crate::terminal::output::{Output, json};
 use crate::terminal::time;
 

@@ -1,0 +1,318 @@
+//! `kes key version`: disables, enables, removes, restores and purges one version of a key.
+//!
+//! A rotation adds a *version* to a key. A *removed* key or version can be restored until it is
+//! *purged*. The *default key* of an object store such as MinIO also encrypts its users and
+//! settings, so these commands warn before they make one of its versions unusable.
+
+use std::collections::BTreeSet;
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
+use keswick_client::{Client, ClientError};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_wire::diagnosis::NodeReport;
+use keswick_wire::error::KEY_NOT_FOUND;
+use keswick_wire::key::RestoreOrPurgeRequest;
+use keswick_wire::routes;
+use serde_json::json;
+
+use super::args::{KeyVersionChangeArgs, KeyVersionPurgeArgs, KeyVersionRestoreArgs};
+use super::removed_keys::{
+    RESTART_ADVICE, confirm_or_keep, confirm_purge, report_purge, resolve_deleted_key_id,
+};
+use super::signing::is_signing_key;
+use crate::access::default_keys::DefaultKeys;
+use crate::args::positional::Arguments;
+use crate::args::{KeyVersionCommand, NamesArgs};
+use crate::connect::rights::Rights;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{
+    is_interactive_session, print_labeled_error, print_note, report_change,
+};
+use crate::unchecked::{OrReport as _, Unchecked};
+use crate::{connect, unconfirmed};
+
+/// Runs `kes key version`.
+pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Failure> {
+    match command {
+        KeyVersionCommand::Disable(args) => disable_version(args).await,
+        KeyVersionCommand::Enable(args) => enable_version(args).await,
+        KeyVersionCommand::Rm(args) => remove_version(args).await,
+        KeyVersionCommand::Restore(args) => restore_version(args).await,
+        KeyVersionCommand::Purge(args) => purge_version(args).await,
+    }
+}
+
+async fn disable_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version disable", "disable", &args.keys)?;
+    let (name, number, subject) = (version.name, version.number, &version.subject);
+    let client = connect::connect(&args.keys.connection)?.client;
+
+    let may_be_default_key = warn_if_default_key(&client, name).await;
+    let must_ask = may_be_default_key && !args.question.yes && is_interactive_session();
+    if must_ask && !confirm_or_keep(&format!("Disable {subject}?"), subject).await? {
+        return Ok(());
+    }
+
+    let result = client.disable_key(name, Some(number)).await;
+    if result.is_ok() {
+        // A member that has not confirmed the change may still use the version.
+        unconfirmed::warn_of_members(&client).await;
+        if number == FIRST_VERSION && is_signing_key(&client, name).await {
+            print_note(
+                "clients of the AWS KMS API can no longer use this signing key, because they need \
+                 version 1",
+            );
+        }
+    }
+    version.report(result, "disabled", &format!("Disabled {subject}"))
+}
+
+async fn enable_version(args: &NamesArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version enable", "enable", args)?;
+    let client = connect::connect(&args.connection)?.client;
+
+    let result = client.enable_key(version.name, Some(version.number)).await;
+    let line = format!("Enabled {}. {RESTART_ADVICE}", version.subject);
+    version.report(result, "enabled", &line)
+}
+
+async fn remove_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version rm", "remove", &args.keys)?;
+    let (name, subject) = (version.name, &version.subject);
+    let client = connect::connect(&args.keys.connection)?.client;
+
+    let may_be_default_key = warn_if_default_key(&client, name).await;
+    if !args.question.yes
+        && !confirm_version_removal(&client, name, subject, may_be_default_key).await?
+    {
+        return Ok(());
+    }
+
+    let result = client.remove_version(name, version.number).await;
+    version.report(result, "removed", &format!("Removed {subject}"))
+}
+
+async fn restore_version(args: &KeyVersionRestoreArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version restore", "restore", &args.keys)?;
+    let client = connect::connect(&args.keys.connection)?.client;
+
+    let request = version.request(&client, args.id.as_deref()).await?;
+    let result = client.restore_key(version.name, &request).await;
+    let line = format!("Restored {}, which is still disabled", version.subject);
+    version.report(result, "disabled", &line)
+}
+
+async fn purge_version(args: &KeyVersionPurgeArgs) -> Result<(), Failure> {
+    let version = SelectedVersion::parse("kes key version purge", "purge", &args.keys)?;
+    let (name, number, subject) = (version.name, version.number, &version.subject);
+    let client = connect::connect(&args.keys.connection)?.client;
+    let mut request = version.request(&client, args.id.as_deref()).await?;
+    request.skip_member_check = args.members.skip_member_check;
+
+    warn_if_default_key(&client, name).await;
+    warn_of_recent_requests(&client, name, number).await;
+    if !args.question.yes && !confirm_purge(subject).await? {
+        return Ok(());
+    }
+
+    let pending_nodes = client
+        .purge_key(name, &request)
+        .await
+        .or_failure(&version.context)?;
+    let result = json!({ "name": name, "version": number });
+    report_purge(args.keys.json, subject, result, &pending_nodes)
+}
+
+/// The key version that the arguments of a `kes key version` command name.
+struct SelectedVersion<'a> {
+    /// Name of the key.
+    name: &'a str,
+    number: u32,
+    /// Name of the version in messages: "version 2 of key …".
+    subject: String,
+    /// Start of each error message.
+    context: String,
+    /// Whether to print the result as JSON.
+    json: bool,
+}
+
+impl<'a> SelectedVersion<'a> {
+    /// Parses the arguments of `command`. `verb` names the change in error messages.
+    fn parse(command: &str, verb: &str, args: &'a NamesArgs) -> Result<Self, Failure> {
+        let mut arguments = Arguments::new(command, &args.rest);
+        let name = arguments.required("key name")?;
+        let number = arguments.required("version")?;
+        arguments.finish()?;
+        let Ok(number) = number.trim_start_matches('v').parse::<u32>() else {
+            let problem = format!("invalid version {}: not a number", quote(number));
+            return Err(Failure::usage(command, problem));
+        };
+
+        let subject = format!("version {number} of key {}", quote(name));
+        let context = format!("failed to {verb} {subject}: ");
+        Ok(Self {
+            name,
+            number,
+            subject,
+            context,
+            json: args.json,
+        })
+    }
+
+    /// Builds the request to restore or purge this version. With `id_prefix`, the version belongs
+    /// to the removed key that has this name and such an ID.
+    async fn request(
+        &self,
+        client: &Client,
+        id_prefix: Option<&str>,
+    ) -> Result<RestoreOrPurgeRequest, Failure> {
+        let mut request = RestoreOrPurgeRequest {
+            version: Some(self.number),
+            ..RestoreOrPurgeRequest::default()
+        };
+        if id_prefix.is_some() {
+            // Also accept a key that `kes key restore --add` has merged into the current key.
+            let with_added = true;
+            let id =
+                resolve_deleted_key_id(client, self.name, id_prefix, with_added, &self.context)
+                    .await?;
+            request.id = Some(id);
+        }
+        Ok(request)
+    }
+
+    /// Reports the `result` of a change. On success, prints `line`, or the new `state` as JSON.
+    fn report(
+        &self,
+        result: Result<(), ClientError>,
+        state: &str,
+        line: &str,
+    ) -> Result<(), Failure> {
+        // The server reports a missing version like a missing key. Keep its own message if the
+        // change may have been made anyway.
+        if let Err(error) = &result
+            && error.is_api(404, KEY_NOT_FOUND)
+            && !error.is_result_unknown()
+        {
+            return Err(Failure::Refused(format!(
+                "{}there is no such key, or it has no such version",
+                self.context
+            )));
+        }
+
+        result.or_failure(&self.context)?;
+        report_change(
+            self.json,
+            line,
+            &json!({ "name": self.name, "version": self.number, "state": state }),
+        )
+    }
+}
+
+/// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may
+/// be final, or if the key may be the default key of an object store.
+async fn confirm_version_removal(
+    client: &Client,
+    name: &str,
+    subject: &str,
+    may_be_default_key: bool,
+) -> Result<bool, Failure> {
+    if !is_interactive_session() {
+        return Ok(true);
+    }
+
+    match client.deleted_keys_page(name).await {
+        Ok(page) if page.keep_hours == Some(0) => confirm_purge(subject).await,
+        Ok(_) if may_be_default_key => {
+            confirm_or_keep(&format!("Remove {subject}?"), subject).await
+        }
+        Ok(_) => Ok(true),
+        // The name is invalid, or the server has no key versions. The removal will report that.
+        Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(true),
+        Err(_) => {
+            let question = format!("Remove {subject}? It may not be restorable afterwards.");
+            confirm_or_keep(&question, subject).await
+        }
+    }
+}
+
+/// Prints a warning if `name` is the default key of an object store. Returns whether it may be one.
+async fn warn_if_default_key(client: &Client, name: &str) -> bool {
+    DefaultKeys::find(client, &[name])
+        .await
+        .warn_if_store_may_need(name)
+}
+
+/// The diagnostic reports that the nodes have provided.
+struct NodeReports {
+    reports: Vec<NodeReport>,
+    /// Why some reports are missing, or `None` if none is.
+    why_incomplete: Option<Unchecked>,
+}
+
+/// Requests a *survey* from each server: its own diagnostic report, and those of the other members.
+/// Fails if the client lacks the right to do so, or if its rights are unknown. [`Unchecked`] is the
+/// reason why a check has no complete result.
+async fn node_reports(client: &Client) -> Result<NodeReports, Unchecked> {
+    Rights::of(client).await?.require(routes::DIAGNOSE, "")?;
+
+    let mut reports = Vec::new();
+    // Starts with all members. Those that have a report are removed after the loop.
+    let mut silent_members = BTreeSet::new();
+    let mut error = None;
+    for survey in client.survey_all(/* with_files */ false).await {
+        match survey {
+            Ok(survey) => {
+                reports.push(survey.server);
+                for member in survey.members {
+                    silent_members.insert(member.name);
+                    // A partial report has only basic facts, so its member counts as silent.
+                    reports.extend(member.report.filter(|report| !report.is_partial()));
+                }
+            }
+            Err(failure) => error = Some(failure.into()),
+        }
+    }
+
+    silent_members.retain(|name| reports.iter().all(|report| report.name != *name));
+    let why_incomplete = silent_members
+        .first()
+        .map(|name| Unchecked::Unfinished(format!("{name} has not responded")))
+        .or(error);
+    Ok(NodeReports {
+        reports,
+        why_incomplete,
+    })
+}
+
+/// Prints a warning if clients have requested version `number` of the key `name` in the last hour.
+/// A version that can be purged is unusable already, so each such request has failed, and the nodes
+/// report it as a problem of its client.
+async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
+    const QUESTION: &str = "whether clients still request this version";
+
+    let Some(nodes) = node_reports(client).await.or_report(QUESTION) else {
+        return;
+    };
+    if let Some(reason) = &nodes.why_incomplete {
+        reason.report(QUESTION);
+    }
+
+    let problems = nodes.reports.iter().flat_map(|report| &report.clients);
+    let clients = problems
+        .filter(|problem| problem.version == Some(number) && problem.keys.contains(name))
+        .map(|problem| escape_for_display(&problem.client))
+        .collect::<BTreeSet<_>>();
+    if clients.is_empty() {
+        return;
+    }
+
+    let warning = format!(
+        "these clients have requested version {number} of key {} in the last hour, so their data \
+         may still need it: {}. See 'kes diagnose'",
+        quote(name),
+        clients.into_iter().collect::<Vec<_>>().join(", ")
+    );
+    print_labeled_error("WARNING:", &warning);
+}
