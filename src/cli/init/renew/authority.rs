@@ -24,8 +24,9 @@ use keswick_deployment::directory::certificates::{
 use keswick_deployment::directory::comparison::Comparison;
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
+use super::Directory;
 use super::clocks::check_is_valid_for_nodes;
-use super::{Directory, Renewal};
+use super::renewal::Renewal;
 use crate::failure::{Failure, refused};
 
 impl Directory<'_> {

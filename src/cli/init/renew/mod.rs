@@ -15,36 +15,34 @@
 
 mod authority;
 mod clocks;
+mod node_checks;
+mod renewal;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::slice;
 
 use keswick_base::os::files;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_deployment::directory::DEFAULT_DIRECTORY;
 use keswick_deployment::directory::certificates::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, is_signed_by,
-    names_of, read_authority, read_certificates, subject, verifies,
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, NEXT_AUTHORITY_FILE, names_of, read_authority,
+    read_certificates, verifies,
 };
 use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
 use keswick_deployment::directory::deployed::Deployed;
-use keswick_deployment::directory::inventory::deploy_command;
-use keswick_deployment::directory::key_pairs::{self, FORMER_PAIRS};
 use keswick_deployment::directory::layout::PlannedNode;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{RunningCluster, Verification};
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
 use self::clocks::clock_warning;
+use self::renewal::Renewal;
 use super::args::RenewArgs;
 use crate::connect::credentials_without_prompt;
 use crate::failure::{Failure, refused};
 use crate::loaded_directory;
-use crate::terminal::output::{
-    Output, print_labeled_error, print_note, print_warnings, with_warnings,
-};
+use crate::terminal::output::{Output, print_labeled_error, print_note, print_warnings};
 
 /// Runs `kes cert renew`.
 pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
@@ -286,15 +284,6 @@ fn warn_of_differences(args: &RenewArgs, comparison: &Comparison) {
     }
 }
 
-/// Why the certificates of the nodes are renewed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Renewal {
-    /// Every node gets a new certificate from the authority that it uses already.
-    Routine,
-    /// The nodes move to a new authority. Those that have its certificate already are skipped.
-    Switch,
-}
-
 /// A node whose certificate this command may replace.
 struct Node {
     config: NodeConfig,
@@ -322,269 +311,9 @@ struct Directory<'a> {
 }
 
 impl Directory<'_> {
-    /// Returns whether all `nodes` present a certificate of a trusted CA of the operator.
-    fn uses_other_ca(&self, nodes: &[NodeConfig], comparison: &Comparison) -> bool {
-        nodes
-            .iter()
-            .all(|node| match comparison.presented.get(&node.name()) {
-                Some(Ok(chain)) => self.is_from_operator_ca(&chain[0]) && self.is_trusted(chain),
-                _ => false,
-            })
-    }
-
-    /// Returns whether the operator's own CA has issued a node's `certificate`. A certificate that
-    /// is itself in `servers.crt` doesn't count, because that is how clients trust a self-signed
-    /// one.
-    fn is_from_operator_ca(&self, certificate: &Certificate) -> bool {
-        !has_keswick_issuer(certificate) && !self.trusted.contains(certificate)
-    }
-
     /// Returns whether clients accept `chain`, for any of its names.
     fn is_trusted(&self, chain: &[Certificate]) -> bool {
         verifies(&self.trusted, chain, /* host */ None)
-    }
-
-    /// Reads the certificates of a node from the directory. Fails if this command can't renew them:
-    /// if the node reads other files, clients don't trust them, or the operator's own CA has issued
-    /// them.
-    fn read_node(&self, config: NodeConfig) -> Result<Node, Failure> {
-        let planned = config.node()?;
-        let file = config.directory.join(CERTIFICATE_FILE);
-        let name = &planned.name;
-        let mut chain = read_certificates(&file)?;
-
-        let reads_files_in_place = config.reads_own_key_pair();
-        // Nothing installs files for a node on this machine, so it must read those in its folder.
-        let runs_on_this_machine = planned.home.is_some();
-        if runs_on_this_machine && !reads_files_in_place {
-            return Err(refused(&format!(
-                "'tls.key' and 'tls.cert' of {name} do not name the files in {}",
-                self.quoted_path(name)
-            )));
-        }
-
-        // A node that was not a member while the authority was replaced still has a certificate of
-        // the dropped authority. Accept no other chain that clients don't trust.
-        if !self.is_trusted(&chain)
-            && !key_pairs::is_from_dropped_authority(self.path, &config, &chain)
-        {
-            return Err(refused(&format!(
-                "{} does not verify {}, so it is unknown what clients trust. If you use your own \
-                 CA, renew the certificate there",
-                self.quoted_path(SERVER_CERTIFICATES),
-                file.display()
-            )));
-        }
-
-        let certificate = chain.swap_remove(0);
-        if self.is_from_operator_ca(&certificate) {
-            return Err(refused(&format!(
-                "{} is from your own CA; renew it there",
-                file.display()
-            )));
-        }
-
-        let mut former = Vec::new();
-        for (_, path) in key_pairs::former(self.path, name)? {
-            former.push(read_certificates(&path)?.swap_remove(0));
-        }
-
-        Ok(Node {
-            config,
-            planned,
-            certificate,
-            former,
-            reads_files_in_place,
-            presented: None,
-        })
-    }
-
-    /// Returns the certificate that `node` presents, or `None` if it is not reached. Fails if the
-    /// certificate is not from this directory.
-    fn check_running_node(
-        &self,
-        node: &Node,
-        comparison: &Comparison,
-    ) -> Result<Option<Certificate>, Failure> {
-        let name = &node.planned.name;
-        let url = node.planned.url();
-
-        let presented = match comparison.presented.get(&node.config.name()) {
-            None => return Ok(None),
-            Some(Ok(chain)) => chain[0].clone(),
-            Some(Err(error)) => {
-                if !node.reads_files_in_place {
-                    let warning = format!(
-                        "it is unknown which certificate {name} uses ({url}: {error}); do not \
-                         install new files over those of your own CA"
-                    );
-                    print_labeled_error("WARNING:", &warning);
-                }
-                return Ok(None);
-            }
-        };
-
-        let is_signed = self
-            .authority
-            .as_ref()
-            .is_some_and(|authority| is_signed_by(authority, &presented));
-        // Whether the certificate is from a former authority that clients no longer trust.
-        let is_dropped = comparison.has(DifferenceKind::DroppedAuthority, &node.config.name());
-        let is_known = is_signed
-            || is_dropped
-            || presented == node.certificate
-            || node.former.contains(&presented);
-        if !is_known {
-            return Err(refused(&format!(
-                "{name} at {url} presents another certificate ({}) than this directory has. If it \
-                 is your own, renew it with your CA",
-                subject(&presented)
-            )));
-        }
-        Ok(Some(presented))
-    }
-
-    /// Renews the certificates of the nodes with `authority`, and prints a line for each node.
-    /// Returns the instructions for the user.
-    fn renew(&self, authority: &Authority, renewal: Renewal) -> Result<String, Failure> {
-        self.check_trusted(authority)?;
-        // A routine renewal must not move a node to this authority: clients may not trust it yet.
-        if renewal == Renewal::Routine
-            && let Some(node) = self
-                .nodes
-                .iter()
-                .find(|node| self.needs_switch(node, authority))
-        {
-            return Err(refused(&format!(
-                "{} does not use the current authority yet. Once all clients have {}, use \
-                 '--switch'",
-                node.planned.name,
-                self.quoted_path(SERVER_CERTIFICATES)
-            )));
-        }
-
-        for node in &self.nodes {
-            let has_switched =
-                renewal == Renewal::Switch && is_signed_by(authority, &node.certificate);
-            let result = if has_switched {
-                format!(
-                    "{} already has a certificate of the new authority",
-                    node.planned.name
-                )
-            } else {
-                with_warnings(|warnings| {
-                    key_pairs::renew(
-                        self.path,
-                        &node.config,
-                        authority,
-                        self.added_names,
-                        warnings,
-                    )
-                })?
-            };
-            let message = match self.installation_steps(node) {
-                Some(steps) => format!("{result}. {steps}"),
-                None => format!("{result}\n"),
-            };
-            Output::detect().print(&message)?;
-        }
-
-        self.instructions_after_renewal(authority)
-    }
-
-    /// Returns whether clients may rely on a certificate of `node` that `authority` has not signed.
-    fn needs_switch(&self, node: &Node, authority: &Authority) -> bool {
-        // No client relies on a removed member.
-        if node.config.is_marked_as_removed() {
-            return false;
-        }
-
-        let is_from_other_issuer = |der: &&Certificate| !is_signed_by(authority, der);
-        // Clients reject a certificate of a dropped authority anyway.
-        node.presented
-            .iter()
-            .chain([&node.certificate])
-            .filter(is_from_other_issuer)
-            .any(|der| !self.has_dropped_issuer(der))
-    }
-
-    /// Returns whether `certificate` is from a former authority that clients no longer trust.
-    fn has_dropped_issuer(&self, certificate: &Certificate) -> bool {
-        has_keswick_issuer(certificate) && !self.is_trusted(slice::from_ref(certificate))
-    }
-
-    /// Returns how to install the renewed certificates, and which step comes next.
-    fn instructions_after_renewal(&self, authority: &Authority) -> Result<String, Failure> {
-        let next_step = if files::exists(&self.path.join(NEXT_AUTHORITY_FILE))? {
-            // A next authority waits for `--switch`, so its predecessor has signed the new
-            // certificates.
-            format!(
-                "The former authority has signed. Once clients trust the new one, run:\n\n    {}\n",
-                self.command("--switch")
-            )
-        } else if self.trusts_outdated(authority) {
-            format!(
-                "Clients still accept the former certificates. To end that, run this when all \
-                 nodes have new ones:\n\n    {}\n",
-                self.command("--drop-old")
-            )
-        } else {
-            "Clients need no change. They also accept the former keys: if one was stolen, use \
-             '--new-authority'.\n"
-                .to_owned()
-        };
-
-        let with_ansible = if self.nodes.iter().all(|node| node.reads_files_in_place) {
-            String::new()
-        } else {
-            format!(
-                "\n{} all files with Ansible:\n\n    {}\n",
-                if self.uses_playbooks() {
-                    "Install"
-                } else {
-                    "Or install"
-                },
-                deploy_command(&shell_word(&self.path.to_string_lossy()))
-            )
-        };
-        Ok(format!(
-            "{with_ansible}\nA running node uses new files within seconds. The former ones are in \
-             {}.\n\
-             {next_step}",
-            self.quoted_path(FORMER_PAIRS)
-        ))
-    }
-
-    /// Returns whether a playbook has deployed the directory.
-    fn uses_playbooks(&self) -> bool {
-        Deployed::read(self.path)
-            .is_ok_and(|deployed| deployed.nodes.values().any(|node| !node.files.is_empty()))
-    }
-
-    /// Returns how to install the key pair of `node` by hand, or `None` if that is not needed.
-    fn installation_steps(&self, node: &Node) -> Option<String> {
-        let PlannedNode { name, host, .. } = &node.planned;
-        if node.reads_files_in_place || self.uses_playbooks() {
-            return None;
-        }
-
-        let install = |setting, file| {
-            let target = node
-                .config
-                .get(setting)
-                .unwrap_or_else(|| format!("/etc/kes/{file}"));
-            format!(
-                "    sudo install --backup=numbered -o kes -g kes -m 0600 {}/{file} {}\n",
-                self.quoted_path(name),
-                shell_word(&target)
-            )
-        };
-
-        Some(format!(
-            "Copy two files to {host}, and run there:\n{}{}",
-            install("tls.key", KEY_FILE),
-            install("tls.cert", CERTIFICATE_FILE)
-        ))
     }
 
     /// Returns this command with `flag`.
