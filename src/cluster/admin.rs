@@ -25,9 +25,9 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::external::shared_keystore::SharedKeyStore;
+use crate::keys::changes::catch_up_to_level;
 use crate::keys::import::check_accepts_keys;
 use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
-use crate::keys::versions::catch_up_to_level;
 use crate::migration::MigrationProgress;
 use crate::root_key::availability::RootKeyAvailability;
 use crate::root_key::rotation::{RootRotationResult, RotationError, rotate};

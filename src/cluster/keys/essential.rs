@@ -16,8 +16,8 @@ use keswick_state_machine::{
 };
 
 use crate::error::{propose_error, unavailable};
+use crate::keys::changes::refusal;
 use crate::keys::keystore::RaftKeyStore;
-use crate::keys::versions::refusal;
 use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {

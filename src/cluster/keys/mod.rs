@@ -2,6 +2,7 @@
 
 pub(crate) mod added_versions;
 pub(crate) mod attributes;
+pub(crate) mod changes;
 mod create;
 mod erasure;
 mod essential;
@@ -10,7 +11,9 @@ pub(crate) mod keystore;
 pub(crate) mod limit;
 pub(crate) mod maintenance;
 pub(crate) mod memory;
+mod purge;
 mod read;
 pub(crate) mod removed_keys;
+mod rotation;
 mod signing;
 pub(crate) mod versions;

@@ -239,7 +239,7 @@ impl<R: Replica> RaftKeyStore<R> {
                              with --as"
                         )));
                     }
-                    result => result.map_err(crate::keys::versions::refusal)?,
+                    result => result.map_err(crate::keys::changes::refusal)?,
                 };
             }
         }
@@ -339,7 +339,7 @@ impl<R: Replica> RaftKeyStore<R> {
             match self.raft.propose(request_id, op).await {
                 // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
-                Err(error) => return Err(crate::keys::versions::refusal(error)),
+                Err(error) => return Err(crate::keys::changes::refusal(error)),
                 Ok(_) => return Ok(()),
             }
         }

@@ -33,8 +33,8 @@ use keswick_wire::transit::kv::CAS_MISMATCH;
 pub(crate) use self::read::status_of;
 pub use self::write::SecretVersionChange;
 use crate::error::{CLUSTER_STORE, awaits_merge, failed, propose_error, unavailable};
+use crate::keys::changes::require_level;
 use crate::keys::keystore::RaftKeyStore;
-use crate::keys::versions::require_level;
 use crate::replica::Replica;
 use crate::root_key::seals::SealError;
 

@@ -1,0 +1,105 @@
+//! Proposes changes to keys, and checks beforehand that the cluster's feature level allows them.
+//!
+//! The *feature level* is a number in the replicated state that says which operations the cluster
+//! may use. It is raised only when all members run a release that can read those operations.
+
+use keswick_keystore::StoreError;
+use keswick_keystore::versions::unsupported;
+use keswick_raft::{ProposeError, request_id};
+use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_state_machine::{Level, MinimumRelease, Op, Rejection, RequestId, State};
+
+use crate::error::{CLUSTER_STORE, propose_error, unavailable};
+use crate::keys::keystore::RaftKeyStore;
+use crate::replica::Replica;
+
+/// Catches up with the leader, and checks that the cluster's feature level is at least `level`. If
+/// the cluster has just been created, first waits until it has set its level.
+pub(crate) async fn catch_up_to_level(
+    replica: &impl Replica,
+    level: Level,
+) -> Result<(), StoreError> {
+    replica.until_first_level().await.map_err(unavailable)?;
+    replica.read_barrier().await.map_err(unavailable)?;
+    replica.with_state(|state| require_level(state, level))
+}
+
+/// Checks that the cluster has at least the feature level `level`. Some members may be unable to
+/// read a change that needs a higher level than the cluster has.
+pub(crate) fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
+    if state.level() >= level {
+        return Ok(());
+    }
+
+    let required = MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
+    let reason = format!(
+        "this requires feature level {level}, and the cluster has level {}; update all members to \
+         {required}, then run 'kes cluster upgrade'",
+        state.level()
+    );
+    Err(unsupported(CLUSTER_STORE, reason))
+}
+
+impl<R: Replica> RaftKeyStore<R> {
+    /// Catches up with the leader, and checks that the cluster has at least the feature level
+    /// `level`.
+    ///
+    /// Call this before building a change from the state. The state machine could reject a change
+    /// that is built from an outdated state, and the client would take that rejection as final.
+    pub(crate) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
+        catch_up_to_level(&self.raft, level).await
+    }
+
+    /// Returns the ID of the current key with the given name. Changes refer to this ID, so that
+    /// they can't affect a later key with the same name.
+    pub(crate) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
+        self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
+        let find_id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
+        self.load_or_not_found(find_id).await
+    }
+
+    /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that
+    /// operation.
+    pub(crate) async fn change_key(
+        &self,
+        name: &str,
+        op: impl FnOnce(String, RequestId) -> Op,
+    ) -> Result<(), StoreError> {
+        let key = self.current_key_id(name).await?;
+        self.propose_change(op(name.to_owned(), key)).await?;
+        // Wait for the other members, because clients don't retry if a lagging member reports the
+        // key as disabled.
+        self.raft.until_applied_by_all().await;
+        Ok(())
+    }
+
+    /// Proposes `op` and converts a rejection to a keystore error.
+    pub(crate) async fn propose_change(&self, op: Op) -> Result<(), StoreError> {
+        let request_id = request_id().map_err(propose_error)?;
+        self.raft
+            .propose(request_id, op)
+            .await
+            .map(drop)
+            .map_err(refusal)
+    }
+}
+
+/// Converts a proposal error to a keystore error. If the key's current state forbids the change,
+/// the result is `Refused` with a reason for the client.
+pub(crate) fn refusal(error: ProposeError) -> StoreError {
+    match error {
+        ProposeError::Rejected(
+            rejection @ (Rejection::Encrypts
+            | Rejection::NotDisabled
+            | Rejection::NotRemoved
+            | Rejection::HasAddedKeys),
+        ) => StoreError::Refused(rejection.to_string()),
+        ProposeError::Rejected(Rejection::TooMany) => StoreError::Refused(
+            "the limit of keys, of their versions, or of keys added to one key is reached"
+                .to_owned(),
+        ),
+        // The key was deleted, and another key may now have its name.
+        ProposeError::Rejected(Rejection::Changed) => StoreError::NotFound,
+        error => propose_error(error),
+    }
+}
