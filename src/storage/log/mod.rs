@@ -3,6 +3,7 @@
 pub(crate) mod history;
 pub(crate) mod leaders;
 pub(crate) mod mirror;
+pub(crate) mod reader;
 pub(crate) mod recent_entries;
 pub(crate) mod sizes;
 pub(crate) mod store;
