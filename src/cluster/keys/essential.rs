@@ -2,8 +2,18 @@
 //!
 //! Without a quorum, a node uses ordinary keys only to decrypt. An *essential* key also encrypts,
 //! so it must not be removed while any node may still consider it essential. A record in the state,
-//! the *mark*, makes a key essential and blocks its removal. The mark is taken away in two steps:
-//! it is *ended*, and it is deleted once all members have confirmed that they know of the end.
+//! the *mark*, makes a key essential and blocks its removal. The mark is taken away in two steps.
+//! First it is *ended*: a node that has applied this change no longer treats the key as essential.
+//! The mark is deleted once all current members have confirmed that they have applied the change.
+//!
+//! A former member gets no more log entries, so it can't confirm that. Instead, it blocks the
+//! deletion of the mark through its *member record*, which stays in the state after its removal
+//! from the cluster. That record ends in one of two ways:
+//!
+//! - The former member reports to the leader that it has stopped serving. It then blocks nothing.
+//! - Its `cluster.stale_reads` passes without such a report. Its name is then copied to
+//!   `former_members` of every existing mark, and stays there. Only `--skip-member-check` deletes
+//!   such a mark.
 
 use keswick_keystore::StoreError;
 use keswick_keystore::command::PurgePrecondition;
@@ -39,9 +49,8 @@ impl<R: Replica> RaftKeyStore<R> {
         let key = self.open_all_versions(state.applied(), name).ok().flatten();
         Ok(UnconfirmedKey {
             key: key.ok_or_else(|| no_quorum_for("it cannot read the key"))?,
-            // Encrypt only if the replicated state has a record of this node. Through that record,
-            // the cluster waits for this node's confirmation even after the node has been removed.
-            // Otherwise the cluster could destroy the key while this node still encrypts with it.
+            // Encrypt only if this node has a member record. Without one, the cluster would forget
+            // this node on removing it, and could destroy the key while the node still uses it.
             is_essential: state.is_essential(name) && self.raft.has_member_record(),
         })
     }
@@ -71,15 +80,14 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(())
     }
 
-    /// Makes the essential key `name` an ordinary key. Unless `check` is skipped, every current and
-    /// former member must confirm that it no longer encrypts with the key without a quorum. No
-    /// timeout replaces a confirmation, because a member without a quorum uses an essential key
-    /// indefinitely.
+    /// Makes the essential key `name` an ordinary key. Unless `check` is skipped, first checks that
+    /// no node can still encrypt with the key without a quorum. No timeout replaces that check,
+    /// because a node without a quorum uses an essential key indefinitely.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Refused`] if a member has not confirmed. The key then still can't be removed,
-    /// and the call can be repeated.
+    /// [`StoreError::Refused`] if a current member has not confirmed the change, or a former member
+    /// may still be serving. The key then still can't be removed, and the call can be repeated.
     pub async fn remove_essential_key(
         &self,
         name: &str,
@@ -100,7 +108,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let ended_by = mark.ended_by.ok_or_else(marked_again_error)?;
 
         if check == PurgePrecondition::Required {
-            self.check_end_is_confirmed(name).await?;
+            self.check_no_node_relies_on_mark(name).await?;
         }
 
         self.change_essential(name, EssentialChange::Delete(ended_by))
@@ -108,16 +116,22 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Checks that no current or former member may still consider the key `name` essential.
-    async fn check_end_is_confirmed(&self, name: &str) -> Result<(), StoreError> {
+    async fn check_no_node_relies_on_mark(&self, name: &str) -> Result<(), StoreError> {
         // Catch up with the leader first, because this node may not know of a member that has just
         // joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
-        // A member objects if the cluster's history is in doubt, for example because the member has
-        // log entries that the leader lacks. A member that has caught up knows of the end.
-        let (objection, mut unconfirmed) =
-            tokio::join!(self.raft.check_objections(), self.raft.members_behind());
+
+        let (objection, mut unconfirmed) = tokio::join!(
+            // A member objects if the cluster's history is in doubt, for example because the member
+            // has log entries that the leader lacks.
+            self.raft.check_objections(),
+            // The current members that may not have applied the entry that ended the mark, and the
+            // former members whose member record has not ended.
+            self.raft.members_behind()
+        );
         objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
 
+        // Add the former members whose record has ended without a report that they have stopped.
         let mark = self
             .raft
             .with_state(|state| state.essential_mark(name).cloned());
