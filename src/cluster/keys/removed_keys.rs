@@ -167,7 +167,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let prefix = prefix.as_str();
             let start = start.as_deref();
 
-            // `deleted_names` sorts by record ID, which is the name, a dot and a suffix. The name
+            // `removed_names` sorts by record ID, which is the name, a dot and a suffix. The name
             // that equals `prefix` thus need not come first: `my-key.1` precedes `my.1`.
             //
             // But clients get only the part of a name after `prefix` to continue with, and that
@@ -177,9 +177,9 @@ impl<R: Replica> RaftKeyStore<R> {
                 None => removed_keys_newest_first(state, prefix),
             };
 
-            // `deleted_names` repeats a name for each of its removed keys. List each name once.
+            // `removed_names` repeats a name for each of its removed keys. List each name once.
             let mut last_name = prefix;
-            for name in state.deleted_names(prefix, start) {
+            for name in state.removed_names(prefix, start) {
                 if name == prefix || name == last_name {
                     continue;
                 }

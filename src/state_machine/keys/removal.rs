@@ -1,8 +1,18 @@
 //! The operations that remove a key, and that restore or purge a removed key.
 //!
-//! A *removed* key can be restored until it is *purged*, which deletes it permanently. It can also
-//! be *added* to the *current* key of the same name, and is then a *part* of that key. A `key_id`
-//! is the ID of the request that created the key. [`super::removed_keys`] defines the records.
+//! Five verbs differ here:
+//!
+//! - *Remove* turns the *current* key of a name into a removed key, which can be restored.
+//!   `deleted_at` is the time of that removal.
+//! - *Delete* discards a current key permanently, without keeping a removed key.
+//! - *Purge* discards a removed key permanently.
+//! - *Drop* takes one key's records out of the state. It is a step of the three operations above,
+//!   and of a restore. `Batch::remove` does that for a single record.
+//! - *Erase* makes the nodes rewrite their files, in which dropped records remain until then.
+//!
+//! A removed key can also be *added* to the current key of its name, and is then a *part* of that
+//! key. A `key_id` is the ID of the request that created the key. [`super::removed_keys`] defines
+//! the records.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;
@@ -40,7 +50,7 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         self.check_deletion_allowed(name)?;
         match self.keep_as_removed(name, deleted_at, hours) {
-            // Delete the key permanently, because a deletion must not fail for lack of space.
+            // Delete the key permanently, because a removal must not fail for lack of space.
             Err(Rejection::TooMany) => self.delete_key(name),
             Err(rejection) => Err(rejection),
             // The key is now stored as a removed key. Drop only its current records: unlike
@@ -50,7 +60,7 @@ impl Batch<'_> {
     }
 
     /// Stores every current key as a removed key. Called when a migration has moved the keys to an
-    /// external keystore. The caller must remove the current keys.
+    /// external keystore. The caller must drop the current keys.
     pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
         for (name, record) in self.state.keys.clone().iter() {
             // An operation without a timestamp passes `Timestamp::ZERO` as `now`. The key's
@@ -64,7 +74,7 @@ impl Batch<'_> {
     }
 
     /// Stores the current key `name` as a removed key, for `hours`. If the name has reached its
-    /// limit of removed keys, first purges one of them. The caller must remove the current key.
+    /// limit of removed keys, first purges one of them. The caller must drop the current key.
     fn keep_as_removed(
         &mut self,
         name: &str,
@@ -231,9 +241,8 @@ impl Batch<'_> {
         Ok(whole_key)
     }
 
-    /// Permanently deletes a removed key and the keys added to it. An explicit purge, which an
-    /// operator requests, ignores the retention period and makes the nodes erase the key from their
-    /// disks now.
+    /// Purges a removed key and the keys added to it. An explicit purge, which an operator
+    /// requests, ignores the retention period and makes the nodes erase the key now.
     pub(crate) fn purge_key(
         &mut self,
         name: &str,
@@ -294,7 +303,7 @@ impl Batch<'_> {
             .ok_or(Rejection::NotFound)?
             .clone();
 
-        // The list in the key's record holds only the first version.
+        // The key's record holds the material of version 1, and of no other version.
         let mut in_key_record = removed.key.versions.iter_mut();
         if let Some(version) = in_key_record.find(|version| version.version == number) {
             let needs_update = self.check_resealed(&version.sealed, expected, sealed)?;
@@ -387,7 +396,7 @@ impl Batch<'_> {
         }
     }
 
-    /// Deletes the records of a removed key and of its versions, but not the keys that were added
+    /// Drops the records of a removed key and of its versions, but not the keys that were added
     /// to it. Its attributes stay if the key has just been restored under the same name.
     pub(crate) fn drop_removed_key(
         &mut self,

@@ -1,7 +1,8 @@
 //! The records of removed keys, and their lookups. [`super::removal`] has the operations on them.
 //!
-//! A removed key is kept with all its versions until its retention period ends. Then it is
-//! *purged*, which deletes it permanently.
+//! When a client deletes a key, the key is *removed*: it is kept with all its versions, and can be
+//! restored until its retention period ends. Then it is *purged*, which deletes it permanently. The
+//! fields `State::deleted` and `deleted_at` refer to removed keys, not to purged ones.
 //!
 //! In the meantime, a client may create a new key with the same name, the *current* key. The
 //! removed key then can't be restored under that name, but it can be *added* to the current key: it
@@ -19,6 +20,10 @@
 //! removed key    STEM.KEY_ID           (the ID in 32 hex digits)
 //! its version    STEM.KEY_ID.NUMBER    (the number in 8 hex digits)
 //! ```
+//!
+//! The key material of version 1 is in the key's record, and that of each later version is in a
+//! version record. Version 1 has a version record only if it is disabled, removed or *erased* (its
+//! key material is destroyed), and that record holds only this stage.
 
 use std::ops::Bound;
 
@@ -35,8 +40,8 @@ use crate::record::{KeyRecord, StoredTimestamp, VersionRecord};
 use crate::state::{Record, State};
 
 /// Number of records that must remain free below the cluster's limits for
-/// [`State::can_keep_removed`] to succeed. It leaves space for concurrent deletions that commit
-/// between that check and the deletion.
+/// [`State::can_keep_removed`] to succeed. It leaves space for concurrent removals that commit
+/// between that check and the removal.
 const CLUSTER_REMOVED_RESERVE: usize = 1000;
 
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by
@@ -74,7 +79,8 @@ pub enum RemovedStage {
         /// Whether the owner uses this removed key's HMAC key.
         gives_hmac: bool,
     },
-    /// Like [`Self::Added`], but also remembers which other key's HMAC key this key used. Requires
+    /// The key has become part of another key, and used the HMAC key of `hmac_of` before that. The
+    /// owner never uses this key's own HMAC key, so there is no `gives_hmac`. Requires
     /// [`REMOVED_KEY_RULES_LEVEL`].
     ///
     /// For example, key B uses the HMAC key of its part A. B is then removed and added to key C, so
@@ -100,8 +106,8 @@ impl RemovedStage {
     /// Returns the stage that this removed key has once `to` is its owner. `gives_hmac` is whether
     /// the owner uses this removed key's HMAC key.
     ///
-    /// [`Self::AddedWithHmacOf`] ignores `gives_hmac`. If the owner takes over the HMACs of such a
-    /// key, the flag is set on the key `hmac_of` instead.
+    /// [`Self::AddedWithHmacOf`] ignores `gives_hmac`. To make the owner take over the HMACs of
+    /// such a key, the caller must set `gives_hmac` in the stage of the key `hmac_of`.
     pub fn as_part_of(self, to: RequestId, gives_hmac: bool) -> Self {
         match self {
             Self::Kept { .. } | Self::Added { .. } => Self::Added { to, gives_hmac },
@@ -179,7 +185,7 @@ impl State {
     /// Iterates over the names of the removed keys that start with `prefix`, in record order and
     /// from the name `start` on. A name is repeated for each of its removed keys. Skips KV secrets,
     /// which are stored like keys.
-    pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
+    pub fn removed_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
         let start = start.map_or_else(String::new, |name| removed_id(name, 0));
         // The record name of a key with dots in its name begins with a tilde. There can therefore
         // be two prefixes to look for: `prefix` and `~prefix`.
@@ -240,8 +246,7 @@ impl State {
             .filter(move |(_, removed)| removed.is_added_to(key_id))
     }
 
-    /// Returns the version records of a removed key in ascending order. The first version only has
-    /// a record if it is disabled, removed or erased.
+    /// Returns the version records of a removed key in ascending order. Version 1 usually has none.
     pub fn removed_versions_of<'a>(
         &'a self,
         name: &str,
@@ -256,8 +261,8 @@ impl State {
             })
     }
 
-    /// Returns whether there is space to keep the key `name` and all its versions after deletion.
-    /// If not, deleting the key is permanent.
+    /// Returns whether there is space to keep the key `name` and all its versions as a removed
+    /// key. If not, removing the key may delete it permanently.
     pub fn can_keep_removed(&self, name: &str) -> bool {
         let keys = self.deleted.size() + CLUSTER_REMOVED_RESERVE;
         let versions = self.removed_versions.size() + CLUSTER_REMOVED_RESERVE;
