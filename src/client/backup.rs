@@ -53,8 +53,8 @@ impl Client {
     /// `GET /v1/cluster/backup/list`: lists the files of all members, preferably at a node with a
     /// quorum.
     ///
-    /// `newer_than` doesn't filter the listing. It makes the cluster write a new snapshot, whose
-    /// name has a later Unix time.
+    /// `newer_than` doesn't filter the listing. It asks the members to write a new file soon,
+    /// unless they have one from after this Unix time.
     pub async fn list_backup(&self, newer_than: Option<i64>) -> Result<BackupSource, ClientError> {
         let query = newer_than.map_or_else(String::new, |time| format!("?newer_than={time}"));
         let call = Call::new(

@@ -206,8 +206,8 @@ impl KeyVersion {
 
     /// Returns whether both versions have the same HMAC key.
     ///
-    /// This recognizes a version even after it was erased. Erasing ([`Self::encode_without_key`])
-    /// replaces the secret key, but keeps the HMAC key.
+    /// This recognizes a first version even after it was erased. Erasing
+    /// ([`Self::encode_without_key`]) replaces the secret key, but keeps the HMAC key.
     pub fn has_same_hmac_key(&self, other: &Self) -> bool {
         self.hmac
             .as_ref()

@@ -48,8 +48,8 @@ pub(crate) struct Hedging {
     /// Token bucket for hedges. Each read adds one, and each hedge takes [`READS_PER_HEDGE`].
     credit: AtomicUsize,
     credit_max: usize,
-    /// Limits the hedges in flight. They don't share the client's limit on concurrent requests,
-    /// because requests that wait for a silent server may have used it up.
+    /// Limits the hedges in flight. This part of the client's limit on concurrent requests is
+    /// reserved for them, because requests that wait for a silent server may use up the rest.
     slots: Semaphore,
     /// Limits the brief attempts in flight. Otherwise, requests that wait at a silent address could
     /// use up the client's limit on concurrent requests.

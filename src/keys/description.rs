@@ -56,7 +56,7 @@ impl Keys {
 
         // The cache holds no attributes or schedules, so a full description must come from the
         // keystore.
-        let description = if with_versions && self.keys_are_in_cluster() {
+        let description = if with_versions && self.is_versioned_cluster() {
             // `get_from` returns all versions. `FIRST_VERSION` is only the one that it must have.
             let stored = gateway
                 .get_from(gateway.current(), name, FIRST_VERSION)
@@ -113,7 +113,7 @@ impl Keys {
         let name = permission.target;
         let not_found = match self.describe(permission, /* with_versions */ true).await {
             // Only a cluster is searched for removed keys.
-            Err(error) if error.is_not_found() && self.keys_are_in_cluster() => error,
+            Err(error) if error.is_not_found() && self.is_versioned_cluster() => error,
             result => return Ok((result?, None)),
         };
 
@@ -192,7 +192,7 @@ impl Keys {
         let name = permission.target;
         match read(self.describe(permission, /* with_versions */ true).await?) {
             // In a cluster, this node may lag behind.
-            Err(error) if self.keys_are_in_cluster() => {
+            Err(error) if self.is_versioned_cluster() => {
                 let latest = self.describe_latest(name).await?.ok_or(error)?;
                 // After a takeover by a second site, even the latest state may lack changes. The
                 // rejection then becomes a retryable error.
@@ -211,7 +211,7 @@ impl Keys {
     /// [`KeyError`] if the keystore fails.
     pub async fn is_signing_key(&self, name: KeyName<'_>) -> Result<Option<bool>, KeyError> {
         match self.describe_latest(name).await {
-            Err(error) if error.is_not_found() && self.keys_are_in_cluster() => {
+            Err(error) if error.is_not_found() && self.is_versioned_cluster() => {
                 let removed_keys = self.first_page_of_removed_keys(name.as_str()).await?;
                 Ok(last_removed(removed_keys, name).map(|key| key.signing_type.is_some()))
             }

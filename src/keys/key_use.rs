@@ -381,9 +381,10 @@ impl Keys {
         }
     }
 
-    /// Returns whether a cluster itself stores the keys, so that other nodes can change a key while
-    /// this node has it cached. No other keystore supports key versions.
-    pub(crate) fn keys_are_in_cluster(&self) -> bool {
+    /// Returns whether the keystore is a cluster that supports key versions, so that other nodes
+    /// can change a key while this node has it cached. That includes a cluster that may migrate its
+    /// keys, even while they are in the external keystore.
+    pub(crate) fn is_versioned_cluster(&self) -> bool {
         self.gateway().has_versions()
     }
 
@@ -397,10 +398,10 @@ impl Keys {
             // These errors depend on the state of the key: whether it is enabled, and whether it
             // has versions from Vault that need a context. They always lead to `reload_key`.
             KeyError::Disabled | KeyError::VersionDisabled(_) | KeyError::MissingContext => false,
-            KeyError::NoHmacVersion | KeyError::WrongPurpose(_) => !self.keys_are_in_cluster(),
+            KeyError::NoHmacVersion | KeyError::WrongPurpose(_) => !self.is_versioned_cluster(),
             // No other copy of the key could decrypt a malformed ciphertext.
             KeyError::NotAuthentic | KeyError::VersionMissing(_) => {
-                request.is_malformed() || !self.keys_are_in_cluster()
+                request.is_malformed() || !self.is_versioned_cluster()
             }
             _ => true,
         }
@@ -423,7 +424,7 @@ impl Keys {
         let record = |number| {
             let is_first_in_hour = cached.record_use(number, hour, operations);
             // Only a cluster stores the last uses.
-            if is_first_in_hour && self.keys_are_in_cluster() {
+            if is_first_in_hour && self.is_versioned_cluster() {
                 self.cache.uses().record_use(name, number, hour, operations);
             }
         };

@@ -242,10 +242,10 @@ impl Keys {
         self.change(permission, restore).await.map(drop)
     }
 
-    /// Returns the removed keys with the first name, in sort order, that starts with `prefix`.
+    /// Returns the first page of the removed keys whose names start with `prefix`.
     ///
-    /// Pass a whole name to look up all removed keys with that name. It sorts before all longer
-    /// names, and the keys of one name are never split across pages.
+    /// The page has all removed keys named exactly `prefix`, because that name is listed first, and
+    /// the keys of one name are never split across pages. It may have other names too.
     pub(crate) async fn list_deleted_with_prefix(
         &self,
         prefix: &str,

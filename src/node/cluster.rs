@@ -12,7 +12,7 @@
 //! A *site* is a group of nodes that may be lost together. In a *takeover*, one site continues
 //! without the other. A *former data directory* is one that a repair has moved aside.
 //!
-//! A [`SlowStepNotice`] logs what the start is waiting for, unless it is dropped within a few
+//! A [`SlowStepNotice`] logs what the start is waiting for, unless it is dropped within ten
 //! seconds.
 
 mod cache;

@@ -174,7 +174,8 @@ fn cluster_change_needs_restart(
     next: &ClusterStartupSettings,
     is_member: bool,
 ) -> bool {
-    // A member ignores `cluster.members` and `cluster.id`, which only matter for a new cluster.
+    // A member is not asked to restart for `cluster.members` and `cluster.id`, which mainly matter
+    // for a new cluster.
     let is_change_ignored = is_member && running.is_same_for_member(next);
     running != next && !is_change_ignored
 }

@@ -397,8 +397,8 @@ impl Batch<'_> {
     fn raise_level(&mut self, level: Level) -> Outcome {
         let header = Header::clone(&self.state.header);
         let lacked_erasure = header.level < ERASURE_LEVEL;
-        // `delete_epoch` counts deletions.
-        let has_deleted = header.delete_epoch > 0;
+        // Every deletion raises `delete_epoch`, as do restores and migration steps.
+        let may_have_deleted = header.delete_epoch > 0;
         // A key version can only have expired if the cluster has counted at least one hour.
         let may_have_expired = header.hours > 0;
 
@@ -407,7 +407,7 @@ impl Batch<'_> {
         }
         // Catch up on the erasure that the old level didn't schedule. This does nothing if the new
         // level is still too low.
-        if lacked_erasure && (has_deleted || may_have_expired) {
+        if lacked_erasure && (may_have_deleted || may_have_expired) {
             self.schedule_erasure();
         }
         Outcome::Done

@@ -1,6 +1,6 @@
 //! Bodies of `/v1/cluster/backup/`, with which `kes backup` copies scheduled snapshots.
 //!
-//! A snapshot lacks two things, which are therefore lost in a restore:
+//! Among the things that a snapshot lacks, and that are therefore lost in a restore, are:
 //!
 //! * The *named admins*, which were added through the API and not in the configuration file.
 //! * The marks of the *essential keys*, with which nodes may encrypt even without a quorum. The

@@ -1,5 +1,6 @@
 //! Receives request bodies. Each body has a size limit and a timeout. Reading stops early only if
-//! the body exceeds one of them, or the client aborts it.
+//! the body exceeds one of them, or the client aborts it. If the server has no memory even for the
+//! request itself, the body is not read at all.
 //!
 //! A request reserves memory for its body from a shared budget, depending on the size:
 //!
@@ -86,7 +87,8 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
             return Body::Overloaded;
         };
 
-        // Callers lower `limit` to the declared length, so it is also the size to expect.
+        // With a declared length, `limit` is also the size to expect. Callers with a high limit
+        // therefore lower it to that length. The AWS KMS API doesn't: its limit is at most 256 KiB.
         let wanted = match limit {
             0 => WantedBody::Nothing,
             _ if self.has_length => WantedBody::Declared(limit),

@@ -5,8 +5,8 @@
 //!
 //! * When MinIO fails over to another server, it *loses* the request body and sends an empty one.
 //!   It repeats the request with the real body only after [`ApiError::LostBody`].
-//! * If its first request gets the usual denial, MinIO starts without encryption. The errors for
-//!   all denied requests therefore come from [`object_store_start`], which prevents that.
+//! * If its first request gets the usual denial, MinIO starts without encryption. If authorization
+//!   fails here, the error therefore comes from [`object_store_start`], which prevents that.
 //!
 //! Hot path: for a cached key, all steps complete without waiting. The timeout is armed only for
 //! handlers that wait.

@@ -6,9 +6,9 @@
 //! * A placeholder for the connection's client certificate, which never expires either. A
 //!   certificate login returns it.
 //! * A [`ChildToken`], which an API key has signed, and which expires.
-//! * A *login token*, which a server has signed, and which expires. Only a login with a JWT returns
-//!   it. Its rights and lifetime come from the *role* that the client has chosen among those in the
-//!   configuration.
+//! * A *login token*, which a server has signed, and which expires. A login with a JWT returns it,
+//!   and `auth/token/create` makes copies that may expire earlier. Its rights and lifetime come
+//!   from the *role* that the client has chosen among those in the configuration.
 
 use keswick_access::Refusal;
 use keswick_base::clock::Timestamp;

@@ -215,8 +215,10 @@ fn settings_of_cluster_directory(
 ///
 /// The result is `admin_certificates`, with two corrections:
 ///
-/// * An authority that only the admin has is left out if it is retired.
-/// * An authority that only the application has is kept unless it is retired.
+/// * An authority that only the admin has is left out if it is retired, and all members have
+///   responded.
+/// * An authority that only the application has is kept, unless it is retired or `existing`
+///   verifies no server.
 async fn merge(
     admin_certificates: Vec<Certificate>,
     existing: &[Certificate],

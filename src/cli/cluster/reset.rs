@@ -42,8 +42,8 @@ pub(super) async fn run(
     // The error of `result` is a reason to keep the directory, which `if_removed` tolerates.
     let result = match ensure_removed(client, data.node_id()).await {
         Ok(cluster_id) => {
-            // A failure of the file system is always fatal. The inner error only says that the data
-            // may belong to another cluster.
+            // A failure to lock or rename the directory is always fatal. The inner error says that
+            // the data belongs to another cluster, or that its cluster could not be read.
             let moved = data.move_aside(&cluster_id).await?;
             moved.map_err(|foreign_data| foreign_data.to_string())
         }

@@ -86,8 +86,8 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
     /// Verifies before a cut-over that all nodes use the same external keystore. `None` if key
     /// migration is not configured.
     shared: Option<Arc<SharedKeyStore>>,
-    /// Access to the removed keys, which are deleted but can still be restored. They are left over
-    /// from before the migration to the external keystore.
+    /// Access to the removed keys, which can still be restored: those deleted before or during the
+    /// migration to the external keystore, and the cluster's own copies from the cut-over.
     removed: RaftKeyStore<R>,
     claims: Arc<Claims<R>>,
     /// Tracks which keys were deleted recently. Those must be read from the keystore's primary

@@ -362,7 +362,7 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         let name = name.as_str();
-        // Every key has a first version, so a key that was found never needs a read barrier.
+        // Every key has a first version, so any key that is found is sufficient.
         let is_sufficient = |_: &SecretBytes| true;
         Box::pin(self.load(
             move |state| self.open_first_version(state, name),

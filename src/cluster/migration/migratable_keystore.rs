@@ -33,7 +33,7 @@ use crate::replica::Replica;
 /// Maximum number of attempts of a request. An attempt is repeated if the keys moved while it ran.
 const LOCATION_ATTEMPTS_MAX: usize = 8;
 
-/// Lets [`MigratableKeyStore::read`] return every successful result without a read barrier.
+/// Lets [`MigratableKeyStore::read`] return a successful result without confirming it afterwards.
 fn never_confirm<T>(_result: &T) -> bool {
     false
 }

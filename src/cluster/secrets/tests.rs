@@ -336,8 +336,8 @@ async fn removed_secrets_take_space_until_they_are_purged() {
     let value = "x".repeat(SECRET_VALUE_BYTES_MAX);
     store.put("m/a", &value).await.unwrap();
 
-    // Fill the limit of 256 MiB with secrets of just over 1 MiB, so 255 of them fit. Copy the
-    // record, which is faster than encrypting as much.
+    // Fill the limit of 256 MiB with secrets of about 15 KiB each. The messages round the usage
+    // down to 255 MiB. Copy the record, which is faster than encrypting as much.
     let record = store.state().key(NAME).unwrap().clone();
     let count = CLUSTER_SECRET_BYTES_MAX / store.state().secret_usage().bytes;
     for number in 1..count {

@@ -114,7 +114,8 @@ fn every_setting_is_in_the_manual() {
 }
 
 /// A support bundle contains a *listing* of the configuration. It shows `(hidden)` for the value of
-/// every string setting that is not in `PUBLIC_SETTINGS` in `listing.rs`.
+/// every string setting that neither `PUBLIC_SECTIONS` nor `PUBLIC_SETTINGS` in `listing.rs`
+/// covers.
 ///
 /// This test notices a new `cluster` setting that is hidden by accident. If the setting is not
 /// secret, add it to `PUBLIC_SETTINGS`.

@@ -283,8 +283,8 @@ impl KeyCache {
         }
     }
 
-    /// Returns whether the keystore is sure to notify the cache of each deletion. A cluster's own
-    /// keystore does, and is recognized by its support for key versions.
+    /// Returns whether the keystore notifies the cache of each deletion. A keystore with key
+    /// versions does: it is a cluster that stores the keys itself, or that may migrate them.
     fn keystore_reports_deletions(&self) -> bool {
         self.shared.gateway.current().has_versions()
     }

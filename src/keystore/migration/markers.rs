@@ -142,7 +142,7 @@ pub(super) fn marker_text(
     certainty: Certainty,
 ) -> Result<SecretBytes, StoreError> {
     let id = random::array::<16>().map_err(|source| StoreError::Failed {
-        // Error messages call a marker a "note".
+        // This label stands for the marker in the error message.
         store: "note",
         source: source.into(),
     })?;

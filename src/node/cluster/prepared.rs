@@ -56,8 +56,8 @@ pub(crate) struct ClusterStartupSettings {
 
 impl ClusterStartupSettings {
     /// Returns whether `other` differs at most in `cluster.members` and `cluster.id`. These
-    /// settings only decide whether a new cluster is bootstrapped. A node that is already a member
-    /// needs no restart if they change.
+    /// settings mainly decide whether a new cluster is bootstrapped. A node that is already a
+    /// member needs no restart if they change.
     pub(crate) fn is_same_for_member(&self, other: &Self) -> bool {
         // Copy those two settings from `self` into a copy of `other`, and compare the result.
         let settings = Settings {

@@ -1,4 +1,4 @@
-//! `kes cluster recover`: inspects a stopped node, or makes it the only member of its cluster.
+//! `kes cluster recover`: inspects a stopped node, or makes it the only voter of its cluster.
 //!
 //! Every mode copies the data directory, and recovers the copy. The modes differ in their safety
 //! checks, and in what happens to the copy afterwards, see [`CopyOutcome`].

@@ -297,8 +297,8 @@ impl UnsealServices {
                 Some(Err(problem)) => {
                     problems.push(format!("root key {}: {problem}", wrapped.id()));
                 }
-                // `KeyProtection::unused_services_warning` reports the services that have not wrapped the
-                // key.
+                // `KeyProtection::unused_services_warning` reports the services that have not
+                // wrapped the key.
                 None => {}
             }
         }

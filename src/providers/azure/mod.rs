@@ -10,7 +10,8 @@
 //! that later loses the race. Within this process, creates of the same name are serialized.
 //!
 //! A deleted secret can be recovered until it is *purged*. This keystore purges the secrets that it
-//! deletes. If another program has deleted one, it is left for an operator to recover.
+//! deletes. If another program has deleted one, reads and creates leave it for an operator to
+//! recover, but a deletion of that key purges it.
 //!
 //! The *markers* that a migration leaves in a keystore are secrets too, but take their own code
 //! path (see `markers`).

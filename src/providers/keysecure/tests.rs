@@ -9,7 +9,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 use serde_json::json;
 
 use super::test_service::{FakeManager, REFRESH_TOKEN, error_response};
-use super::{KeySecureConfig, KeySecureStore, PAGE_SIZE};
+use super::{KeySecureConfig, KeySecureStore};
 use crate::common_tests::common_tests;
 use crate::compatibility_tests;
 
@@ -138,10 +138,8 @@ async fn thousands_of_keys_are_listed_page_by_page() {
     let store = manager.open().await;
     let page = store.list("", None, usize::MAX).await.expect("a listing");
     assert_eq!(page.names.len(), 5000);
-    assert_eq!(
-        manager.server.count("GET /api/v1/vault/secrets?"),
-        5000 / PAGE_SIZE
-    );
+    // A page has 200 names.
+    assert_eq!(manager.server.count("GET /api/v1/vault/secrets?"), 25);
 }
 
 /// A deletion shifts later secrets across page boundaries, so the listing must start over.

@@ -306,7 +306,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             self.history.leaders_up_to(last_log_id)
         });
 
-        // Opening the connection has no shorter limit of its own.
+        // Add no limit for opening the connection: `CLUSTER_CONNECT_TIMEOUT` bounds each attempt.
         let connect_timeout = timeout;
         let call = self
             .links

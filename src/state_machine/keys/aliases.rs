@@ -86,8 +86,8 @@ impl State {
 
     /// Returns the name and the ID of the key that has `alias`, or `None` if no key has it.
     fn alias_owner(&self, alias: &str) -> Option<(&str, RequestId)> {
-        // `aliases` maps each alias to a string of the form `KEY_NAME.KEY_ID`. `parse_removed_id`
-        // splits that form, whether the key is removed or current.
+        // `aliases` maps each alias to the `removed_id` of its key, which holds the key's name and
+        // ID. That form is used whether the key is removed or current.
         parse_removed_id(self.aliases.get(alias)?)
     }
 }

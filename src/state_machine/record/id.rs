@@ -7,10 +7,12 @@
 //! request that created the key, which tells apart keys that have had the same name.
 //!
 //! ```text
-//! version_id            KEY_NAME.VERSION           (the version in 8 hex digits)
-//! removed_id            KEY_NAME.KEY_ID            (the ID in 32 hex digits)
-//! removed_version_id    KEY_NAME.KEY_ID.VERSION
+//! version_id            STEM.VERSION           (the version in 8 hex digits)
+//! removed_id            STEM.KEY_ID            (the ID in 32 hex digits)
+//! removed_version_id    STEM.KEY_ID.VERSION
 //! ```
+//!
+//! `STEM` is the key's name, enclosed in tildes if it has dots or belongs to a KV secret.
 
 use keswick_base::name::{is_valid_key_name, is_valid_name};
 use keswick_base::secret_path::is_valid_secret_name;

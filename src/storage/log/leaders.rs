@@ -76,8 +76,13 @@ impl LeaderHistory {
     /// Returns whether the log that this history describes contains `entry`, or `None` if the
     /// history doesn't reach back far enough to tell. `last` is the last entry of this log.
     ///
-    /// `entry` comes from another node's log, whose leader history is `remote`.
-    pub(crate) fn contains_entry(&self, entry: LogId, remote: &Self, last: LogId) -> Option<bool> {
+    /// `entry` comes from another log, whose leader history is `entry_leaders`.
+    pub(crate) fn contains_entry(
+        &self,
+        entry: LogId,
+        entry_leaders: &Self,
+        last: LogId,
+    ) -> Option<bool> {
         let oldest = self.0.first()?;
         let Some(position) = self.position_of(entry.leader_id) else {
             // The entry's leader is not listed. Unless the entry is older than the whole list, that
@@ -100,7 +105,7 @@ impl LeaderHistory {
 
         // A leader whose disk was replaced by an older copy may have led in the same term twice, so
         // that its first entry differs between the logs.
-        let has_same_start = remote
+        let has_same_start = entry_leaders
             .known_start_of(entry.leader_id)
             .is_none_or(|other_start| other_start == start);
         Some(entry.index >= start.index && has_same_start)
@@ -179,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_log_contains_an_entry_within_the_index_range_of_its_leader() {
-        let (own, last) = (three_leaders(), log_id(5, 40));
+        let (history, last) = (three_leaders(), log_id(5, 40));
         for (entry, expected) in [
             (log_id(1, 9), Some(true)),
             (log_id(1, 10), Some(false)),
@@ -191,22 +196,22 @@ mod tests {
             (log_id(5, 41), Some(false)),
             (log_id(6, 35), Some(false)),
         ] {
-            let remote = LeaderHistory::starting_at(entry);
+            let entry_leaders = LeaderHistory::starting_at(entry);
             assert_eq!(
-                own.contains_entry(entry, &remote, last),
+                history.contains_entry(entry, &entry_leaders, last),
                 expected,
                 "{entry}"
             );
         }
 
-        // In the remote log, the leader of term 2 begins at index 12 instead of 10.
+        // In the entry's log, the leader of term 2 begins at index 12 instead of 10.
         let repeated_term = leaders(&[(1, 0), (2, 12)]);
         assert_eq!(
-            own.contains_entry(log_id(2, 15), &repeated_term, last),
+            history.contains_entry(log_id(2, 15), &repeated_term, last),
             Some(false)
         );
         assert_eq!(
-            own.contains_entry(log_id(2, 15), &three_leaders(), last),
+            history.contains_entry(log_id(2, 15), &three_leaders(), last),
             Some(true)
         );
     }
@@ -219,18 +224,18 @@ mod tests {
             empty.contains_entry(log_id(1, 1), &three_leaders(), last),
             None
         );
-        let own = leaders(&[(2, 20), (5, 30)]);
+        let history = leaders(&[(2, 20), (5, 30)]);
         assert_eq!(
-            own.contains_entry(log_id(1, 5), &three_leaders(), last),
+            history.contains_entry(log_id(1, 5), &three_leaders(), last),
             None
         );
         assert_eq!(
-            own.contains_entry(log_id(1, 25), &three_leaders(), last),
+            history.contains_entry(log_id(1, 25), &three_leaders(), last),
             Some(false)
         );
         // The oldest known leader may have entries before the first known one.
         assert_eq!(
-            own.contains_entry(log_id(2, 15), &three_leaders(), last),
+            history.contains_entry(log_id(2, 15), &three_leaders(), last),
             Some(true)
         );
     }

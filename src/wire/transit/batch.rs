@@ -27,7 +27,8 @@ impl BatchItem {
     /// Returns the length of the reference after JSON escaping, as it appears in a response.
     ///
     /// The parser uses it to reject references that would be much longer in the response than in
-    /// the request. Only raw control characters, which are invalid JSON, grow in that way.
+    /// the request. Only raw control characters and invalid UTF-8 grow in that way, and neither is
+    /// valid JSON.
     pub(super) fn escaped_reference_bytes(&self) -> usize {
         self.reference
             .bytes()

@@ -35,9 +35,9 @@ pub(super) struct ClusterKey {
     pub(super) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
     pub(super) has_removed_key: bool,
-    /// Whether the current key was created after the removal of a restorable key of this name. If
-    /// the current key is older than the removal, the removed key is only a copy of it, left over
-    /// from a move of the keys to another keystore.
+    /// Whether the current key was created after the removal of a restorable key of this name. The
+    /// order matters, because a move of the keys to another keystore also leaves a removed key.
+    /// That one is only a copy of the current key, and was removed after its creation.
     pub(super) is_recreated: bool,
     /// Versions for which the cluster has recently refused requests, as far as it reports them.
     refused_versions: BTreeSet<u32>,

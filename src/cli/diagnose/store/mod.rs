@@ -90,8 +90,8 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         keys::look_up(&client, settings.keys().into_keys().collect()),
         cluster_stores_keys(&client)
     );
-    // Former default keys only matter if they are disabled or removed, and an external keystore has
-    // no such keys.
+    // Former default keys only matter if they are disabled or removed. A cluster with an external
+    // keystore has no such keys, except for the removed ones that a migration has left.
     let former_keys = if cluster_stores_keys {
         Box::pin(FormerKeys::find(&client, &settings)).await
     } else {

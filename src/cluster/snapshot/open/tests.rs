@@ -15,7 +15,7 @@ use crate::test_samples::{
 };
 
 /// A request ID that the sample states have not used.
-const UNUSED_REQUEST_ID: u128 = 4;
+const UNUSED_REQUEST_ID: u128 = 9;
 
 fn open(content: &[u8], seals: &RecordSealer) -> Result<OpenedSnapshot, OpenSnapshotError> {
     OpenedSnapshot::open(content, &State::default(), seals)

@@ -125,9 +125,9 @@ impl ControlService for NodeServer {
             Scope::Bundle => ReportScope::Bundle,
         };
         if scope == ReportScope::Bundle {
-            // A support bundle contains this node's settings and log. Only a caller whose
-            // certificate proves that it has a root key may read them. A policy change requires the
-            // same proof, so reuse its check.
+            // A support bundle contains this node's settings and log. From `ROOT_KEY_PROOFS_LEVEL`
+            // on, only a caller whose certificate proves that it has a root key may read them. A
+            // policy change requires the same proof, so reuse its check.
             self.ensure_may_change_policies(&peer, /* change_level */ None)?;
         }
 

@@ -1,9 +1,9 @@
 //! Tests which entries a new leader sends before it knows how much of its log a member has.
 //!
 //! The leader's client avoids resending committed entries. If a request needs several calls, the
-//! client first sends only its last entry. If the member accepts that entry, it has all earlier
-//! ones too. Otherwise the client starts at the beginning, and sends as many entries as fit into
-//! one call. In these tests, that is one entry.
+//! client first leaves out its committed entries, but keeps at least the last entry. If the member
+//! accepts that, it has all earlier entries too. Otherwise the client starts at the beginning, and
+//! sends as many entries as fit into one call. In these tests, that is one entry.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_state_machine::{Command, Op, Proposal};

@@ -64,8 +64,8 @@ fn overwriting_with_a_shorter_value_removes_the_extra_parts() {
 #[test]
 fn a_key_does_not_collide_with_its_prefix() {
     let (_folder, _db, table) = table();
-    // A part is stored under its key and a two-byte part number. So `a\0\0` and `a\0\x01` look like
-    // the parts 0 and 1 of the key `a`.
+    // A part is stored under the key's length, the key and a two-byte part number. Without the
+    // length, the parts of `a\0\0` and `a\0\x01` would sort between those of the key `a`.
     let keys: [&[u8]; 5] = [b"", b"a", b"a\0\0", b"a\0\x01", b"ab"];
     for key in keys {
         put(&table, key, &[value(9000), key.to_vec()].concat());

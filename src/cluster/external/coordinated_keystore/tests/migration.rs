@@ -155,14 +155,17 @@ impl MigrationFixture {
         &self.stores[0]
     }
 
-    /// Cuts over after a comparison of all keys. The feature level of this cluster is too low to
-    /// keep keys that leave it, so that direction needs `force`, which skips no comparison there.
+    /// Cuts over after a comparison of all keys. Uses `force` only if keys leave a cluster that
+    /// can't keep them. In that direction, `force` skips no comparison.
     async fn cut_over(&self) -> Result<(), CutOverError> {
         let do_keys_leave = matches!(
             key_location(self.follower_node()),
             KeyLocation::Migrating(migration) if !migration.into_cluster
         );
-        self.request_cut_over(do_keys_leave).await
+        let can_keep_keys = self
+            .follower_node()
+            .with_state(|state| state.can_keep_keys_after_migration());
+        self.request_cut_over(do_keys_leave && !can_keep_keys).await
     }
 
     async fn force_cut_over(&self) -> Result<(), CutOverError> {

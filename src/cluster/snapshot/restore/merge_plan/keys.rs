@@ -76,8 +76,8 @@ impl Planner<'_> {
             Case::Conflicting => self
                 .plan
                 .leave_out_material(MergeConflict::OtherKey, source_usage),
-            // A merge never brings a purged key back. That is a conflict only if a newer key has
-            // its name.
+            // A merge doesn't bring back a key whose purge the cluster still remembers. That is a
+            // conflict only if a newer key has its name.
             Case::PurgedAndReplaced => self.plan.report(MergeConflict::PurgedKey),
             Case::Purged => self.plan.found_deletion_in_cluster |= source_usage == Usage::InUse,
             Case::Missing => self.create(source, source_usage)?,
@@ -346,9 +346,10 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Returns whether the version `number` comes after all versions of the current key. The
-    /// operation `AddVersion` can then store it. That is preferred, because `MergeVersion` needs a
-    /// higher *feature level*, which a cluster reaches only when all members run a newer release.
+    /// Returns whether `AddVersion` can store the version `number`: `counterpart` is the current
+    /// key, `number` comes after all its versions, and the cluster awaits no merge. That is
+    /// preferred, because `MergeVersion` needs a higher *feature level*, which a cluster reaches
+    /// only when all members run a newer release.
     fn can_append_version(&self, counterpart: &Entry, number: u32) -> bool {
         let cluster = self.sides.cluster.state;
         let is_above_existing_versions = if cluster.level() >= REMOVED_KEY_RULES_LEVEL {

@@ -50,9 +50,9 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
             Case::Conflicting => plan.leave_out_material(MergeConflict::OtherSecret, usage),
             // The cluster has purged the source, and a newer secret has its path.
             Case::PurgedAndReplaced => plan.report(MergeConflict::OtherSecret),
-            // The cluster has purged the source. A merge never brings it back.
+            // The cluster remembers having purged the source, so the merge doesn't bring it back.
             Case::Purged => plan.found_deletion_in_cluster |= source.is_current(),
-            // The cluster has never had the source.
+            // The cluster neither has the source nor remembers having deleted it.
             Case::Missing => {
                 let name = sides.name.to_owned();
                 let keys = vec![sides.copy(source)?];

@@ -18,9 +18,6 @@ use super::*;
 /// Creation time of the policies, which doesn't matter here.
 const CREATED_AT: i64 = 0;
 
-/// Seconds that must pass after any file before an early file is written.
-const EARLY_FILE_PAUSE: i64 = 60;
-
 impl Site {
     /// Stops `node`, and starts all other nodes.
     fn stop_only(&mut self, node: usize) {
@@ -72,10 +69,11 @@ async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
     let mut site = Site::new(SEPARATE_DIRECTORIES);
     site.advance(INTERVAL).await;
 
-    // While node 0 is down, node 1 or 2 saves a new policy in an early file.
+    // While node 0 is down, no member reports a file. So node 1 or 2 writes a regular one, which
+    // has the new policy.
     site.stop_only(0);
     site.apply(put_policy("/*", CREATED_AT));
-    site.advance(EARLY_FILE_PAUSE + 1).await;
+    site.advance(61).await;
 
     // Restart node 0 and let it announce its regular file, so that no regular file becomes due.
     site.start_all();
@@ -84,7 +82,7 @@ async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
     // All files so far are from before this time, and the job will request a newer one.
     let time = site.world.borrow().now;
 
-    // The policy is deleted, and the writer of the early file dies. That file is the newest, and
+    // The policy is deleted, and the writer of the second file dies. That file is the newest, and
     // still has the policy. Node 0 writes no file, because its own file lacks the policy, and thus
     // matches the state again.
     site.apply(delete_policy());
