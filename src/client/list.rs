@@ -19,6 +19,21 @@ const NDJSON_BYTES_MAX: usize = 64 << 20;
 
 type ParsePage = fn(&[u8]) -> Result<KeyList, serde_json::Error>;
 
+/// The continuation tokens that one listing has received. Detects a listing that never ends.
+#[derive(Default)]
+pub(crate) struct ContinuationTokens(HashSet<String>);
+
+impl ContinuationTokens {
+    /// Records the `token` for the next page, after the listing has received `name_count` names.
+    /// Fails if the server has sent the token before, or has sent more than [`NAMES_MAX`] names.
+    pub(crate) fn record(&mut self, token: &str, name_count: usize) -> Result<(), ClientError> {
+        if name_count > NAMES_MAX || !self.0.insert(token.to_owned()) {
+            return Err(ClientError::EndlessListing(token.to_owned()));
+        }
+        Ok(())
+    }
+}
+
 impl Client {
     /// Lists the names of all keys that start with `prefix`. A trailing `*` in `prefix` is a
     /// wildcard.
@@ -42,7 +57,7 @@ impl Client {
         prefix: &str,
     ) -> Result<Vec<DeletedKeyDescription>, ClientError> {
         let mut keys = Vec::new();
-        let mut seen_tokens = HashSet::new();
+        let mut tokens = ContinuationTokens::default();
         let mut pattern = prefix.to_owned();
 
         loop {
@@ -53,9 +68,7 @@ impl Client {
                 return Ok(keys);
             }
 
-            if keys.len() > NAMES_MAX || !seen_tokens.insert(page.continue_at.clone()) {
-                return Err(ClientError::EndlessListing(page.continue_at));
-            }
+            tokens.record(&page.continue_at, keys.len())?;
             pattern = page.continue_at;
         }
     }
@@ -105,7 +118,7 @@ impl Client {
     ) -> Result<Vec<String>, ClientError> {
         let mut names = Vec::new();
         let mut pattern = prefix.to_owned();
-        let mut seen_tokens = HashSet::new();
+        let mut tokens = ContinuationTokens::default();
 
         loop {
             let page = self.page(route, &pattern, parse).await?;
@@ -115,9 +128,7 @@ impl Client {
                 return Ok(names);
             }
 
-            if names.len() > NAMES_MAX || !seen_tokens.insert(page.continue_at.clone()) {
-                return Err(ClientError::EndlessListing(page.continue_at));
-            }
+            tokens.record(&page.continue_at, names.len())?;
             pattern = page.continue_at;
         }
     }
@@ -190,5 +201,14 @@ mod tests {
         let result = parse_ndjson_listing(b"{\"name\":\"b\"}\n{\"error\":\"broken\"}\n");
         assert_eq!(result.expect_err("an error").to_string(), "broken");
         assert!(parse_ndjson_listing(b"{\"name\":").is_err());
+    }
+
+    #[test]
+    fn a_listing_with_new_tokens_is_aborted_after_too_many_names() {
+        let mut tokens = ContinuationTokens::default();
+        tokens.record("a", NAMES_MAX).expect("within the limit");
+
+        let beyond_limit = tokens.record("b", NAMES_MAX + 1);
+        assert!(matches!(beyond_limit, Err(ClientError::EndlessListing(at)) if at == "b"));
     }
 }

@@ -1,7 +1,5 @@
 //! The admin's requests about KV secrets. A valid path needs no percent-encoding.
 
-use std::collections::HashSet;
-
 use keswick_base::secret_path::SecretPath;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::parse_key_purge;
@@ -13,6 +11,7 @@ use keswick_wire::routes::{self, CLUSTER_KV_LIST};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 
+use crate::list::ContinuationTokens;
 use crate::transport::Call;
 use crate::{Client, ClientError, RESPONSE_BYTES_MAX};
 
@@ -24,11 +23,9 @@ impl Client {
         prefix: &str,
     ) -> Result<SecretList, ClientError> {
         let mut listing = self.secrets_page(kind, prefix, "").await?;
-        let mut seen_tokens = HashSet::new();
+        let mut tokens = ContinuationTokens::default();
         while !listing.continue_at.is_empty() {
-            if !seen_tokens.insert(listing.continue_at.clone()) {
-                return Err(ClientError::EndlessListing(listing.continue_at));
-            }
+            tokens.record(&listing.continue_at, listing.secrets.len())?;
 
             let page = self
                 .secrets_page(kind, prefix, &listing.continue_at)
