@@ -43,8 +43,8 @@ impl AuditSink {
         queue: mpsc::Sender<AuditEvent>,
         subscribers: broadcast::Sender<Arc<AuditEvent>>,
     ) -> Self {
-        // A new recorder buffers its records until it learns whether there is an audit log. Tell it
-        // that there is none, until `with_audit_log` sets one.
+        // A new recorder buffers its records until it learns whether there is an audit log. Start
+        // it without an audit log, until `with_audit_log` sets one.
         let own_changes = OwnChangeRecorder::default();
         own_changes.connect(/* log */ None);
 

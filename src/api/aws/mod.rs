@@ -149,8 +149,8 @@ pub(crate) async fn respond(
     if let Some(error) = alias_error {
         return refuse_without_key(api, aws_operation, &mut request, &target, error);
     }
-    // No policy can allow a request without a key. Tell a known client that its ciphertext is
-    // invalid, instead of denying access.
+    // No policy can allow a request without a key. Report an invalid ciphertext to a known
+    // client, instead of denying access.
     let is_known = |identity| api.authorizer.is_known_identity(identity);
     if has_foreign_ciphertext(aws_operation, &request) && peer.identity.as_ref().is_ok_and(is_known)
     {

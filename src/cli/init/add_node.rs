@@ -8,7 +8,7 @@
 //! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
 //! .rpm package decides its paths, and has no `home`.
 //!
-//! Besides the files of each node, the directory has:
+//! In addition to the files of each node, the directory has:
 //!
 //! * a *marker* in the folder of each node that was removed from the cluster,
 //! * [`Deployed`], which tracks what Ansible has installed, and flags a service as `is_new` until

@@ -1,4 +1,4 @@
-//! `kes key rm`: removes keys, and tells the user how to restore them.
+//! `kes key rm`: removes keys, and prints how to restore them.
 //!
 //! A *removed* key can be restored until it is *purged*. The *default key* of an object store such
 //! as MinIO also encrypts its users and settings, so the command warns before it removes that key.
@@ -166,7 +166,7 @@ pub(crate) async fn removal_text(
     )))
 }
 
-/// Tells the user whether and how a just-removed key can be restored. `before` lists previously
+/// Prints whether and how a just-removed key can be restored. `before` lists previously
 /// removed keys with the same name.
 async fn print_restore_hint(client: &Client, name: &str, before: &[DeletedKeyDescription]) {
     let Some(deleted) = deleted_keys(client, name).await else {

@@ -389,8 +389,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.refresh_and_exchange_status(schedule, snapshots).await;
     }
 
-    /// Returns the latest state of `cluster`, or `None` if no file may be written now. Also tells
-    /// the other members whether this node could get that state, and so is able to write.
+    /// Returns the latest state of `cluster`, or `None` if no file may be written now. Also reports
+    /// to the other members whether this node could get that state, and so is able to write.
     async fn fetch_state_and_announce(&mut self, cluster: ClusterId) -> Option<State> {
         let state = self.node.confirmed_state().await;
         self.has_lost_quorum = state.is_none();

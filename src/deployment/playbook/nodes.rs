@@ -3,7 +3,7 @@
 //!
 //! The *directory* is the operator's deployment directory from `kes init --hosts`. It has a folder
 //! with the configuration of each node, which the playbooks copy to the node's host. A *dead* host
-//! is one that the operator has told the playbook to leave out.
+//! is one that the operator has excluded from the run of the playbook.
 
 use std::path::Path;
 use std::time::Duration;

@@ -109,7 +109,7 @@ impl Directory {
         for (name, stamp) in files {
             if !is_unchanged(&name, stamp) {
                 let mut state = self.stamps.state();
-                // This server may have removed or reread the file in the meantime.
+                // This server may have removed the file itself in the meantime.
                 if state.files.get(&name) == Some(&stamp) {
                     state.files.remove(&name);
                     has_removals = true;

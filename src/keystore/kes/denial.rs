@@ -57,7 +57,7 @@ impl DenialEvidence {
         request: &Request,
         last_response: &RemoteResponse,
     ) -> Option<&'static str> {
-        // A denial tells the application that nothing has changed, so that must be certain.
+        // To the application, a denial means that nothing has changed, so that must be certain.
         let may_have_run = last_response.may_have_been_done || last_response.status >= 500;
         let may_have_changed_key = may_have_run && !request.is_read();
         if self.may_be_allowed || may_have_changed_key {

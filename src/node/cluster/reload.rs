@@ -67,7 +67,8 @@ impl RunningCluster {
         self.update_node_key_file(configured_keys, &prepared.join_secrets, keyring)
             .await;
 
-        // Tell the background checks where a restart would look for the root keys and join secrets.
+        // Record where a restart would look for the root keys and join secrets, because the
+        // background checks look there too.
         self.root_key_source
             .publish(configured_keys.restart_source());
         self.join_secret_file

@@ -50,7 +50,7 @@ pub struct Members {
     /// The Unix time that a majority last confirmed, or else this node's time at its start. `None`
     /// until the clock probes begin.
     known_time: Published<Option<KnownTime>>,
-    /// How far this node's state had progressed at earlier times, which tells the age of a change.
+    /// How far this node's state had progressed at earlier times. Gives the age of a change.
     checkpoints: Checkpoints,
     /// For each site that lags behind this node, a log entry that it lacks, and since when.
     missing_entries: Published<MissingEntries>,

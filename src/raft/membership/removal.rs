@@ -76,8 +76,8 @@ impl Membership {
                         ..removal.clone()
                     };
                     let leader = NodeRef::new(id, &leader);
-                    // `as_write` records the call, so that after a failure the client is told that
-                    // the removal may still have happened.
+                    // `as_write` records the call, so that the error response of a failed call
+                    // reports that the removal may still have happened.
                     return as_write(self.dialer.remove(leader, &removal, MEMBERSHIP_TIMEOUT))
                         .await;
                 }
@@ -94,7 +94,8 @@ impl Membership {
         Ok(log_id)
     }
 
-    /// Tells a removed member to stop serving. If the member confirms, records that it has stopped.
+    /// Requests that a removed member stop serving. If the member confirms, records that it has
+    /// stopped.
     async fn dismiss(&self, member: &MemberView) {
         if self.recovery.notify_of_removal(member).await {
             self.records.confirm_if_stopped(member.id).await;

@@ -44,8 +44,8 @@ impl Recovery {
         self.has_rejected_leader.load(Ordering::Relaxed)
     }
 
-    /// Tells `member` to stop serving clients. Called on the leader after it has removed `member`.
-    /// Returns whether a call has reached `member`, so `false` if `member` is this node.
+    /// Requests that `member` stop serving clients. Called on the leader after it has removed
+    /// `member`. Returns whether a call has reached `member`, so `false` if `member` is this node.
     pub(crate) async fn notify_of_removal(&self, member: &MemberView) -> bool {
         if member.id == self.local.view().node_id {
             self.record_removal("it has committed its own removal");

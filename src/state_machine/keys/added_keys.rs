@@ -5,8 +5,8 @@
 //! key is added to an owner, its own parts become parts of that owner, too.
 //!
 //! Every key has its own HMAC key, but can use that of one of its parts instead, so that the HMACs
-//! of a removed key stay valid. That part then *provides* the HMAC key. Keys of the
-//! same name are told apart by their IDs: the ID of the request that created each of them.
+//! of a removed key stay valid. That part then *provides* the HMAC key. Keys of the same name have
+//! different IDs: a key's ID is that of the request that created it.
 //!
 //! For example, key A is added to key B, which switches to the HMAC key of A. Later, B is removed
 //! and added to key C. Both A and B are then parts of C. If C switches to the HMAC key that B used,

@@ -2,7 +2,7 @@
 //! They require feature level 3. The import of a key from Vault is such an operation too.
 //!
 //! A key is either *current*, or *removed*: deleted, but still restorable. Keys that have had the
-//! same name are told apart by their ID, which is the ID of the request that created the key. A
+//! same name are distinguished by their ID, which is the ID of the request that created the key. A
 //! merged key keeps the ID that it has in the snapshot file.
 
 use keswick_base::limits::{KEY_REMOVED_MAX, KEY_VERSIONS_MAX};

@@ -84,7 +84,7 @@ pub enum RemovedStage {
     /// [`REMOVED_KEY_RULES_LEVEL`].
     ///
     /// For example, key B uses the HMAC key of its part A. B is then removed and added to key C, so
-    /// its stage has `to: C` and `hmac_of: A`. If C is later told to use the HMAC key of B, it gets
+    /// its stage has `to: C` and `hmac_of: A`. If C later switches to the HMAC key of B, it gets
     /// that of A.
     AddedWithHmacOf {
         /// ID of the owner.

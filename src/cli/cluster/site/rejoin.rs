@@ -155,7 +155,7 @@ fn plan(node: &ClusterConfig, membership: Membership) -> Vec<String> {
     steps
 }
 
-/// Tells the operator to start or to promote the rejoined `node`, if that is still needed.
+/// Advises the operator to start or to promote the rejoined `node`, if that is still needed.
 fn print_member_advice(node: &ClusterConfig, status: &ClusterStatus) -> Result<(), Failure> {
     let name = &node.name;
     let Some(member) = status.members.iter().find(|member| member.name == *name) else {
@@ -386,7 +386,7 @@ fn can_restore_keys(status: &ClusterStatus) -> bool {
             .is_some_and(|level| level >= u64::from(TAKEOVER_RESTORES_LEVEL))
 }
 
-/// Tells the operator that the cluster lacks nothing of the snapshot `file`.
+/// Reports that the cluster lacks nothing of the snapshot `file`.
 fn print_archive_advice(file: &Path, status: &ClusterStatus) -> Result<(), Failure> {
     let subjects = if status.keys_elsewhere {
         "policies and identities"

@@ -187,7 +187,7 @@ pub(super) fn served_names(node: &PlannedNode, others: &[NodeConfig]) -> ServerN
     shared_names.fold(names_for(&node.host), |names, name| names.with(name))
 }
 
-/// Returns the names in the certificate of `node` besides its host, or `None` if they are unknown.
+/// Returns the names in the certificate of `node` except its host, or `None` if they are unknown.
 fn aliases(node: &NodeConfig) -> Option<Vec<String>> {
     let host = node.node().ok()?.host;
     let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE)).ok()?;

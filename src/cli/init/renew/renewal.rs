@@ -1,4 +1,4 @@
-//! Gives the nodes new certificates, and tells the user how to install them.
+//! Gives the nodes new certificates, and prints how to install them.
 //!
 //! The *authority* is the CA of the directory of `kes init`, and signs the certificates. The *next*
 //! authority waits to replace it. A former authority is *outdated* while it is still in

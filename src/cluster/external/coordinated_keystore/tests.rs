@@ -4,7 +4,7 @@
 //! A node takes a *claim* (lock) on a key name before it changes the key. A claim whose holder has
 //! crashed is *abandoned*, and another node finishes it: that node completes a creation, but only
 //! releases the claim of a deletion. The *delete epoch* counts the released claims of deletions,
-//! and tells the nodes to drop keys from their caches.
+//! and makes the nodes drop keys from their caches.
 //!
 //! The holder of a claim may call the keystore only during its *lease*, `CLAIM_LEASE`. Another node
 //! may take the claim over after the longer `CLAIM_TAKEOVER_AFTER`. The modelled keystore records a

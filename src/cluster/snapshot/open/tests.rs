@@ -78,7 +78,7 @@ fn batches_of_large_records_have_fewer_operations() {
     let state = cluster(&seals, 12, key_bytes);
     let opened = open(&backup(&seals, &state), &seals).expect("a backup");
     let lengths: Vec<usize> = opened.batches(5).map(|batch| batch.len()).collect();
-    // Besides its keys, a batch can have three small operations: the policy, the identity, and the
+    // A batch has its keys and up to three small operations: the policy, the identity, and the
     // start or the end.
     let length_max = BATCH_BYTES_MAX / key_bytes + 3;
     assert!(

@@ -41,7 +41,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             message,
         });
 
-        // Tell the other members that this node can't write the next file.
+        // Notify the other members that this node can't write the next file.
         let is_candidate = false;
         self.announce_not_writing(is_candidate);
     }

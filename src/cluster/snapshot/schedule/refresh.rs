@@ -107,7 +107,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         Some(self.local_time(time))
     }
 
-    /// Tells the other members when the last regular file was written, and whether this node
+    /// Reports to the other members when the last regular file was written, and whether this node
     /// expects to be able to write the next one.
     fn announce_status(
         &mut self,

@@ -405,7 +405,7 @@ async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
     }
 }
 
-/// The cleanup tells a deleted key from a lost one by the remembered results of recent requests.
+/// The cleanup distinguishes a deleted key from a lost one by the results of recent requests.
 /// Once the cluster has dropped those, it must not assume that a missing key was deleted.
 #[tokio::test]
 async fn deletions_that_the_cluster_has_forgotten_do_not_excuse_a_lost_key() {
@@ -871,7 +871,7 @@ async fn a_protected_early_file_does_not_protect_older_files() {
     }
 
     // The bucket may protect an early file without that counting as an error. Only the last early
-    // file remains besides the regular ones.
+    // file remains in addition to the regular ones.
     let overview = site.overview().await;
     assert_eq!(overview.cleanup_error, None);
     assert_eq!(overview.files.len(), KEEP + 1);

@@ -1,4 +1,4 @@
-//! Fixture for the tests of the [`Plan`], which tells an Ansible playbook what to change on each
+//! Fixture for the tests of the [`Plan`], which lists what an Ansible playbook must change on each
 //! host. It consists of an operator's deployment directory and three simulated hosts.
 //!
 //! The tests write a root key file as a word with one letter for each line. `a` is a plain key, `A`

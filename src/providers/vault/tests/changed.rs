@@ -1,7 +1,7 @@
 //! Tests of changes in Vault while the keystore is open: recreated engines, pruned histories,
 //! expiring keys, stale standbys.
 //!
-//! With `reports_index`, the fake Vault sends the header `X-Vault-Index`, which tells a client how
+//! With `reports_index`, the fake Vault sends the header `X-Vault-Index`, which reports how
 //! up to date the responding node is. Older servers don't send it, so both cases are tested.
 
 use keswick_keystore::{KeyStore, StoreError};

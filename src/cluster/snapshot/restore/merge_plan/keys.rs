@@ -8,7 +8,7 @@
 //! its name, an operator can make the removed key a *part* of that key, its *owner*, so that old
 //! ciphertexts still decrypt. Other modules call a part an "added key".
 //!
-//! Besides its steps, a plan records what the cluster lacks or has deleted. From that, callers
+//! A plan has steps, and records what the cluster lacks or has deleted. From that, callers
 //! decide whether the snapshot is still needed. A gap matters more for a key in use than for a
 //! removed one, so each finding comes with a [`Usage`]. A key is in use if it is the current key of
 //! its name, or a part of that key.
