@@ -11,6 +11,7 @@ mod live_migration;
 mod moto;
 mod openbao;
 mod openbao_certificates;
+mod openbao_deleted_keys;
 mod openbao_leaders;
 mod openbao_migration;
 mod openbao_shared;

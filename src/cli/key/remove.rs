@@ -13,6 +13,7 @@ use super::status::last_use_text;
 use crate::access::default_keys::DefaultKeys;
 use crate::args::KeyRemoveArgs;
 use crate::args::positional::Arguments;
+use crate::concurrent_reads::keys::KeyLocation;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, is_interactive_session, print_labeled_error, print_stderr};
@@ -45,8 +46,8 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
             return Ok(());
         }
 
-        // List the keys of this name that were removed before, so that the hint below can tell them
-        // from this removal.
+        // List the keys of this name that were removed before, so that the hint below can
+        // distinguish them from this removal.
         let earlier_removals = if is_interactive {
             deleted_keys(&client, name).await
         } else {
@@ -77,6 +78,19 @@ async fn confirm_removal(
     let description = match client.describe_key_with_versions(name).await {
         // The server will reject the removal, so a question would be pointless.
         Ok(key) if key.deletion_protected => return Ok(true),
+        // An external keystore also reports a key as missing if it can still undelete it. The
+        // removal would destroy that key.
+        Err(error)
+            if error.status() == Some(404)
+                && KeyLocation::of(client).await != KeyLocation::Local =>
+        {
+            let question = format!(
+                "Key {} does not exist, but the keystore may still be able to undelete it. \
+                 Remove it for good?",
+                quote(name)
+            );
+            return prompt_yes_no(&question).await;
+        }
         // The removal will report the same error.
         Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(true),
         description => description.map_err(Unchecked::from),

@@ -28,14 +28,17 @@ pub(super) async fn run(
     let receive = async |name, key: Result<KeyDescription, ClientError>| match key {
         Ok(key) if filter.as_mut().is_none_or(|filter| filter.accepts(&key)) => printer.add(key),
         Ok(_) => Ok(()),
-        // The key was removed after it was listed.
-        Err(error) if error.is_api(404, KEY_NOT_FOUND) => Ok(()),
+        // The key was removed after it was listed, or the keystore also lists deleted keys.
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) => {
+            print_note(&format!("the deleted key {} is left out", quote(name)));
+            Ok(())
+        }
         // A named admin is denied only the keys that the server reserves for itself.
         Err(error) if error.is_api(403, NOT_ALLOWED) && is_admin(client).await => {
             print_note(&format!("the server's own key {} is left out", quote(name)));
             Ok(())
         }
-        Err(error) => Err(error).or_failure("failed to describe keys: "),
+        Err(error) => Err(error).or_failure(&format!("failed to describe key {}: ", quote(name))),
     };
     describe_each(client, &names, args.rate, receive).await?;
 
