@@ -21,10 +21,12 @@ from exhaustion import key_name, start_cluster
 from flood import Call, Flood
 from machines import OWN_ADDRESS, Cluster, Machine, Service, shell, succeeds, workspace
 from processes import wait_for
-from store import Load, Sidecar, Store
+from store import FIRST_PORT, Load, Sidecar, Store
+from store_report import Report
 
 LINK = Path(__file__).resolve().with_name("link.py")
 COUNT = 2000
+BUCKET_COUNT = 150
 MANY_KEYS = 200_000
 CPU_RATIO_MAX = 1 / 3
 DISTANT_SECONDS_MAX = 4
@@ -147,13 +149,17 @@ def start_keystore() -> str:
     return f"keystore: {json.dumps({'vault': vault | login})}\n"
 
 
-def quota() -> None:
+def start_store_with_keystore(settings: str = "") -> None:
     """A quota applies to each host, so the cluster has only one node, which both the command and MinIO use."""
-    Path("keystore.yml").write_text(start_keystore())
+    Path("keystore.yml").write_text(start_keystore() + settings)
     node = Machine(1)
     Cluster(f"kes init --hosts {node.address}; cat keystore.yml >>kes-cluster/node1/config.yml", machines=[node])
     Sidecar()
     Store().check()
+
+
+def quota() -> None:
+    start_store_with_keystore()
     shell(f"kes key create {' '.join(map(key_name, range(COUNT)))}")
 
     for rate, block_interval in QUOTAS:
@@ -169,7 +175,35 @@ def quota() -> None:
         assert not load.errors
 
 
-EVENTS: dict[str, Callable[[], None]] = {"one-request": one_request, "distance": distance, "many-keys": many_keys, "quota": quota}
+def diagnosis_quota() -> None:
+    """Each bucket has a key of its own, and the cache keeps no key from one step of the diagnosis to the next."""
+    # MinIO's own scanner uses all keys at once, a minute after the start, and so would exceed the quota without any command.
+    os.environ["_MINIO_SCANNER"] = "off"
+    start_store_with_keystore("cache: { expiry: { unused: 1s } }\n")
+    alias = f"admin{FIRST_PORT}"
+    for key in map(key_name, range(BUCKET_COUNT)):
+        shell(f"kes key create {key}; mc mb {alias}/{key}; mc encrypt set sse-kms {key} {alias}/{key}; echo text | mc pipe {alias}/{key}/a")
+    rate, block_interval = QUOTAS[0]
+    shell(f"bao write sys/quotas/rate-limit/shared path=secret/ rate={rate} block_interval={block_interval}")
+
+    # This scan runs before the load, which fills one bucket with many keys. The command doesn't limit its rate within a bucket.
+    Report(f"{alias} --all-objects").expect("bucket_without_rule")
+
+    load = Load(per_second=4, keys=itertools.cycle(map(key_name, reversed(range(BUCKET_COUNT)))))
+    report = Report(alias)
+
+    print(f"kes diagnose --store; S3: {load.finish()}", flush=True)
+    report.expect("bucket_without_rule")
+    assert not load.errors
+
+
+EVENTS: dict[str, Callable[[], None]] = {
+    "one-request": one_request,
+    "distance": distance,
+    "many-keys": many_keys,
+    "quota": quota,
+    "diagnosis-quota": diagnosis_quota,
+}
 
 
 def main() -> None:

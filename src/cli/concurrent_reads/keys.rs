@@ -4,10 +4,13 @@
 //! have a quota, so this module limits the request rate, and leaves most of the quota to the
 //! server's other clients.
 
+use std::time::Duration;
+
 use keswick_client::{Client, ClientError};
 use keswick_keystore::StoreDescription;
 use keswick_wire::key::KeyDescription;
 use keswick_wire::routes;
+use tokio::time::sleep;
 
 use super::ConcurrentReads;
 use super::pace::Pace;
@@ -50,6 +53,32 @@ impl KeyLocation {
     }
 }
 
+/// Limits the rate of requests that reach the keystore through another program, such as MinIO.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct KeystoreThrottle {
+    is_active: bool,
+}
+
+impl KeystoreThrottle {
+    /// Returns the throttle for requests that need `key_count` keys from the server of `client`.
+    pub(crate) async fn new(client: &Client, key_count: usize) -> Self {
+        let is_active = may_exceed_quota(client, key_count).await;
+        Self { is_active }
+    }
+
+    /// Waits until a request for the next key may start.
+    pub(crate) async fn wait(self) {
+        if self.is_active {
+            sleep(Duration::from_secs(1) / KEYSTORE_RATE).await;
+        }
+    }
+}
+
+/// Returns whether requests for `key_count` different keys may use up the quota of a keystore.
+async fn may_exceed_quota(client: &Client, key_count: usize) -> bool {
+    key_count > FEW_KEYS_MAX && KeyLocation::of(client).await != KeyLocation::Local
+}
+
 /// Describes the keys `names` with their versions, and passes the results to `receive` in that
 /// order. At most `rate` requests a second reach an external keystore.
 ///
@@ -63,7 +92,7 @@ pub(crate) async fn describe_each<'n, E>(
     receive: impl AsyncFnMut(&'n str, Result<KeyDescription, ClientError>) -> Result<(), E>,
 ) -> Result<(), E> {
     let reads = ConcurrentReads::new(client, "Reading the keys");
-    if names.len() > FEW_KEYS_MAX && KeyLocation::of(client).await != KeyLocation::Local {
+    if may_exceed_quota(client, names.len()).await {
         reads.pace.replace(Pace::limited_to(rate));
     }
 

@@ -82,7 +82,7 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
             output::print(&checklist, None, args)?;
             return checklist.diagnosis().result();
         }
-        kms => Box::pin(StoreSettings::read(&store, &scope, kms, args)).await,
+        kms => Box::pin(StoreSettings::read(&store, &client, &scope, kms, args)).await,
     };
 
     // Look up the store's current and former keys in the cluster.

@@ -74,6 +74,7 @@ impl StoreReport {
         use keswick_providers::aws::inspection::{KeyServer, KmsStatus};
 
         use super::settings::KeyTest;
+        use crate::concurrent_reads::keys::KeystoreThrottle;
 
         let name = || "minio-default".to_owned();
         let default_key = ClusterKey::protected(&name(), /* has_removed_key */ false);
@@ -95,6 +96,7 @@ impl StoreReport {
                 bucket_gap: None,
                 rules: BTreeMap::new(),
                 key_tests: [(name(), KeyTest::Usable)].into(),
+                throttle: KeystoreThrottle::default(),
             },
             buckets: Vec::new(),
             coverage: Coverage::Sample,

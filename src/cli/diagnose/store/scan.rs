@@ -11,9 +11,10 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::iter;
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_base::os::files::FileError;
 use keswick_providers::aws::inspection::{
     Gap, InspectedStore, ObjectReading, ObjectState, ObjectVersion, Obstacle, PageMarker,
@@ -26,6 +27,7 @@ use super::journal::{Journal, PageRecord};
 use super::outages::{Outages, is_rejection};
 use super::problem_file::ProblemFile;
 use super::settings::StoreSettings;
+use crate::concurrent_reads::keys::KeystoreThrottle;
 use crate::diagnose::args::DiagnoseArgs;
 
 /// Number of entries in a page of a listing.
@@ -138,6 +140,8 @@ pub(super) struct Scanner<'a> {
     /// Whether to read the content of objects that the store has moved to a remote tier.
     reads_tiers: bool,
     outages: Outages<'a>,
+    /// Delays the start of each bucket, because each can have a key of its own.
+    throttle: KeystoreThrottle,
     /// The buckets, sorted by name.
     pub(super) buckets: Vec<RefCell<BucketScan>>,
     /// Number of objects that have been read so far.
@@ -165,6 +169,7 @@ impl<'a> Scanner<'a> {
             parallel: args.parallel.into(),
             reads_tiers: args.read_tiers,
             outages: Outages::new(store, settings, args.all_objects),
+            throttle: settings.throttle,
             buckets: buckets.map(RefCell::new).collect(),
             progress: Cell::new(0),
             problem_file: problem_file.map(RefCell::new),
@@ -197,9 +202,10 @@ impl<'a> Scanner<'a> {
     /// Reads a few objects of each bucket. An outage ends only the work on the affected bucket.
     pub(super) async fn read_samples(&self) -> Result<(), Stop> {
         let samples = stream::iter(&self.buckets)
+            .then(|bucket| self.throttle.wait().map(move |()| bucket))
             .map(|bucket| async move { (bucket, self.read_sample(bucket).await) });
 
-        let mut samples = samples.buffer_unordered(self.parallel);
+        let mut samples = pin!(samples.buffer_unordered(self.parallel));
         while let Some((bucket, result)) = samples.next().await {
             let mut bucket = bucket.borrow_mut();
             bucket.has_ended = true;
@@ -256,6 +262,7 @@ impl<'a> Scanner<'a> {
     pub(super) async fn read_all(&self, mut journal: Option<&mut Journal>) -> Result<(), Stop> {
         for bucket in &self.buckets {
             if !bucket.borrow().has_ended {
+                self.throttle.wait().await;
                 let gap = self.read_bucket(bucket, journal.as_deref_mut()).await?;
                 let mut bucket = bucket.borrow_mut();
                 bucket.gap = gap;

@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use keswick_client::Client;
 use keswick_providers::aws::inspection::{BucketRule, Gap, InspectedStore, KeyServer, KmsStatus};
 
 use super::log::{self, Logs};
 use super::target::Scope;
+use crate::concurrent_reads::keys::KeystoreThrottle;
 use crate::diagnose::args::DiagnoseArgs;
 
 /// The result of letting MinIO try one of its keys.
@@ -44,6 +46,8 @@ pub(super) struct StoreSettings {
     pub(super) rules: BTreeMap<String, Result<BucketRule, Gap>>,
     /// Test result for MinIO's default key, and for each key of a rule.
     pub(super) key_tests: BTreeMap<String, KeyTest>,
+    /// Must be awaited before each request that can make the store fetch another key.
+    pub(super) throttle: KeystoreThrottle,
 }
 
 impl StoreSettings {
@@ -51,6 +55,7 @@ impl StoreSettings {
     /// and lets it try its keys.
     pub(super) async fn read(
         store: &InspectedStore,
+        client: &Client,
         scope: &Scope,
         kms: Result<KmsStatus, Gap>,
         args: &DiagnoseArgs,
@@ -79,9 +84,13 @@ impl StoreSettings {
             bucket_gap: buckets.err(),
             rules,
             key_tests: BTreeMap::new(),
+            throttle: KeystoreThrottle::default(),
         };
         if has_kms {
+            let throttle = KeystoreThrottle::new(client, settings.keys().len()).await;
+            settings.throttle = throttle;
             settings.key_tests = stream::iter(settings.keys().into_keys())
+                .then(|name| throttle.wait().map(move |()| name))
                 .map(|name| async move { (name.to_owned(), KeyTest::run(store, name).await) })
                 .buffer_unordered(parallel)
                 .collect()
