@@ -1,4 +1,4 @@
-//! Tests the commands with keys that somebody has deleted or damaged directly in OpenBao.
+//! Tests the commands with keys that an operator has deleted or damaged directly in OpenBao.
 
 use std::process::Command;
 

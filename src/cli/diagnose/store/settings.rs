@@ -46,7 +46,7 @@ pub(super) struct StoreSettings {
     pub(super) rules: BTreeMap<String, Result<BucketRule, Gap>>,
     /// Test result for MinIO's default key, and for each key of a rule.
     pub(super) key_tests: BTreeMap<String, KeyTest>,
-    /// Must be awaited before each request that can make the store fetch another key.
+    /// Limits how many key tests and buckets start each second.
     pub(super) throttle: KeystoreThrottle,
 }
 
