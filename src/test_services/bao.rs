@@ -217,6 +217,22 @@ impl Bao {
         });
     }
 
+    /// Returns whether the server reports that it is sealed.
+    pub fn is_sealed(&self) -> bool {
+        let response = self.try_root_request("GET", "sys/seal-status", &json!(null));
+        let status = response.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
+        status.is_some_and(|status| status["sealed"] == true)
+    }
+
+    /// Makes one attempt to unseal the server if it is sealed. Doesn't wait until it serves.
+    pub fn unseal_if_sealed(&self) {
+        if self.is_sealed() {
+            let key = json!({ "key": self.unseal_key });
+            // Ignore the error: the server may still be sealing itself, and the caller tries again.
+            let _ = self.try_root_request("PUT", "sys/unseal", &key);
+        }
+    }
+
     /// Unseals a member of a cluster and waits until it serves, as the active server or as a
     /// standby.
     pub fn unseal_member(&self) {

@@ -20,6 +20,12 @@ use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 /// Pause before an operator repeats a command or looks at the status again.
 pub(super) const OPERATOR_PAUSE: Duration = Duration::from_millis(200);
 
+/// An entry that is written after each backup, so that its absence shows that a restore has taken effect.
+const MARKER: &str = "kv/data/newer-than-the-backup";
+
+/// Time after which a restore of the keystore is repeated. A restore usually takes 6 s.
+const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Two OpenBao servers behind proxies. All rounds share them, each with its own prefixes.
 pub(super) struct Keystore {
     run: Arc<TestDirectory>,
@@ -116,28 +122,42 @@ impl Keystore {
     }
 
     /// Restores the last backup, and waits until both servers serve it.
+    ///
+    /// OpenBao continues a restore after its command has succeeded. If the active server loses its leadership in that time, as
+    /// on a busy machine, it seals itself and may abandon the restore. An operator then unseals it, and restores again.
     pub(super) fn restore_backup(&self) {
-        const NEWER: &str = "kv/data/newer-than-the-backup";
-        let until_status = |wanted: u16| {
-            for server in &self.servers {
-                wait_for("the state of the keystore", WAIT_TIMEOUT, || {
-                    (server.try_root_request("GET", NEWER, &Value::Null)?.0 == wanted).then_some(())
-                });
-            }
+        wait_for("the restore", 2 * WAIT_TIMEOUT, || {
+            self.begin_restore()?;
+            self.until_marker_has_status(404)
+        });
+    }
+
+    /// Writes the [`MARKER`] and runs the restore command. Returns the active server, or `None` if a step has failed.
+    fn begin_restore(&self) -> Option<&Bao> {
+        self.servers.iter().for_each(Bao::unseal_if_sealed);
+        let active = self.servers.iter().find(|server| server.is_active())?;
+
+        let value = json!({ "data": { "a": "b" } });
+        active
+            .try_root_request("PUT", MARKER, &value)
+            .filter(|(status, _)| *status == 200)?;
+        self.until_marker_has_status(200)?;
+
+        active.snapshot("restore", "backup").then_some(active)
+    }
+
+    /// Waits until both servers respond to a read of the [`MARKER`] with `wanted`, and unseals them if necessary. Returns
+    /// `None` after [`RESTORE_STEP_TIMEOUT`].
+    fn until_marker_has_status(&self, wanted: u16) -> Option<()> {
+        let has_status = |server: &Bao| {
+            server
+                .try_root_request("GET", MARKER, &Value::Null)
+                .is_some_and(|(status, _)| status == wanted)
         };
-        wait_for("a write", WAIT_TIMEOUT, || {
-            (self
-                .active()
-                .try_root_request("PUT", NEWER, &json!({ "data": { "a": "b" } }))?
-                .0
-                == 200)
-                .then_some(())
-        });
-        until_status(200);
-        wait_for("the restore", WAIT_TIMEOUT, || {
-            self.active().snapshot("restore", "backup").then_some(())
-        });
-        until_status(404);
+        poll(RESTORE_STEP_TIMEOUT, || {
+            self.servers.iter().for_each(Bao::unseal_if_sealed);
+            self.servers.iter().all(has_status).then_some(())
+        })
     }
 }
 
@@ -364,4 +384,29 @@ impl<'a> Site<'a> {
             .for_each(Node::assert_no_panic);
         statistics
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn a_keystore_that_has_sealed_itself_in_a_restore_can_be_restored() {
+    let keystore = Keystore::start(&mut Rng::new(1));
+    keystore.put("kes", "saved", "value");
+    keystore.save_backup();
+    keystore.remove("kes", "saved");
+
+    // Pause the standby, so that the active server loses its quorum during the restore.
+    wait_for("the active server to seal itself", WAIT_TIMEOUT, || {
+        let active = keystore.begin_restore()?;
+        let standby = keystore
+            .servers
+            .iter()
+            .find(|server| server.port() != active.port())?;
+        standby.signal(Signal::STOP);
+        let sealed = poll(RESTORE_STEP_TIMEOUT, || active.is_sealed().then_some(()));
+        standby.signal(Signal::CONT);
+        sealed
+    });
+
+    keystore.restore_backup();
+    assert_eq!(keystore.get("kes", "saved"), "value");
 }
