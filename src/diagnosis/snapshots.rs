@@ -34,7 +34,7 @@ const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
 pub struct KeyBackup {
     /// Number of keys that the cluster stores.
     pub keys: u64,
-    /// Number of keys whose newest version is in no scheduled snapshot that a responding member has
+    /// Number of keys that are not complete in any scheduled snapshot that a responding member has
     /// verified.
     pub without_verified_backup: u64,
     /// Why some of those keys may still have a backup, or `None` if no such reason is known.

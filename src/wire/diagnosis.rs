@@ -350,11 +350,11 @@ pub struct MemberFacts {
     /// Unix time of the last download of a snapshot from this node since it started, if any. The
     /// client may have failed to store the file.
     pub snapshot_downloaded: Option<i64>,
-    /// Number of `keys` whose newest version is in the node's latest scheduled snapshot. `None` if
+    /// Number of `keys` whose versions are all in the node's latest scheduled snapshot. `None` if
     /// the node runs a release that doesn't count them.
     pub keys_with_backup: Option<u64>,
     // "Other" keys are those that `keys_with_backup` does not count.
-    /// Number of other `keys` whose newest version is in the node's latest downloaded snapshot.
+    /// Number of other `keys` whose versions are all in the node's latest downloaded snapshot.
     /// `None` if the node runs a release that includes them in `keys_with_backup`.
     pub keys_only_downloaded: Option<u64>,
     /// Whether the node has the setting `cluster.without_quorum: decrypt`.

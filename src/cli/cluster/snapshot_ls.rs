@@ -52,10 +52,10 @@ pub(crate) struct SnapshotListArgs {
 #[derive(Serialize)]
 struct Listing {
     keys: u64,
-    /// Number of keys whose newest version is in no backup. `None` if that is unknown, as after
+    /// Number of keys that are not complete in any backup. `None` if that is unknown, as after
     /// `kes cluster snapshot save`, whose file the cluster cannot see.
     keys_without_backup: Option<u64>,
-    /// Number of keys whose newest version is not known to be in a scheduled snapshot. This upper
+    /// Number of keys that are not known to be complete in a scheduled snapshot. This upper
     /// bound of `keys_without_backup` is always known.
     keys_without_verified_backup: u64,
     nodes: Vec<NodeFiles>,

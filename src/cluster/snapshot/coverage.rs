@@ -94,22 +94,26 @@ fn access_fingerprint(state: &State) -> u64 {
     hasher.finish()
 }
 
-/// Returns a hash for each key. The hash changes when the key is rotated, or replaced by another
-/// key with the same name.
+/// Returns a hash for each key. The hash changes when the key gains a version or an added key,
+/// encrypts with another version, or is replaced by another key with the same name.
 fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
     state.keys_from("").map(|(name, record)| {
-        let newest = state
-            .versions_of(name)
-            .next_back()
-            .map(|(number, version)| (number, version.request_id));
-
         let mut hasher = DefaultHasher::new();
-        (name, record.request_id, newest).hash(&mut hasher);
+        // A rotation first adds a version, and then lets it encrypt. A file from between the two
+        // steps has all versions, but restoring it would undo the rotation.
+        (name, record.request_id, state.encrypting_version(name)).hash(&mut hasher);
+
+        for (number, version) in state.versions_of(name) {
+            (number, version.request_id).hash(&mut hasher);
+        }
+        for (id, _) in state.added_keys(name, record.request_id) {
+            id.hash(&mut hasher);
+        }
         hasher.finish()
     })
 }
 
-/// Counts of the keys whose newest version is in a snapshot file.
+/// Counts of the keys that are in a snapshot file with all their versions.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CoveredKeys {
     /// Keys in the latest scheduled file, which this node has read back.
@@ -212,7 +216,7 @@ impl BackupCoverage {
         }
     }
 
-    /// Counts the keys of `state` whose newest version is in one of the files. Reads every key.
+    /// Counts the keys of `state` that one of the files has with all versions. Reads every key.
     fn count_in(&self, state: &State) -> CoveredKeys {
         let scheduled = self.scheduled.load_full();
         let downloaded = self.downloaded.load_full();

@@ -10,6 +10,7 @@
 //! file.
 
 use keswick_raft::{ConfirmedState, SnapshotFileSource as _, SnapshotReadError};
+use keswick_state_machine::{RequestId, VersionRecord, VersionStage};
 use keswick_wire::backup::MemberSnapshots;
 
 use super::access::{delete_policy, put_policy};
@@ -42,6 +43,48 @@ impl Site {
         };
         self.offered(node).list(Some(confirmed), newer_than).await
     }
+
+    /// Returns whether any node confirms that its newest file lacks nothing.
+    async fn has_complete_file(&self) -> bool {
+        let listings = join_all((0..3).map(|node| self.listing(node, None))).await;
+        listings
+            .into_iter()
+            .filter_map(|listing| listing.confirmation)
+            .any(|confirmation| confirmation.lag == 0)
+    }
+
+    /// Writes a regular file, and then applies `change`. Checks that no file counts as complete
+    /// until an early file has the change.
+    async fn assert_needs_new_file(&mut self, change: Op) {
+        self.advance(INTERVAL).await;
+        assert!(self.has_complete_file().await);
+
+        self.apply(change);
+        assert!(!self.has_complete_file().await);
+
+        advance_to_early_file(self).await;
+        assert!(self.has_complete_file().await);
+        let newest = self.files("snapshot").pop().expect("a file");
+        assert_eq!(
+            self.open(&newest).content_digest(),
+            self.state().content_digest()
+        );
+    }
+
+    fn id_of_key(&self, name: &str) -> RequestId {
+        self.state().key(name).expect("a key").request_id
+    }
+
+    /// Returns a new version `number` for the key `name`, which only decrypts.
+    fn new_version(&self, name: &str, number: u32) -> VersionRecord {
+        let value = KeyVersion::generate_encoded("").expect("a key");
+        VersionRecord {
+            request_id: number.into(),
+            stage: VersionStage::Added,
+            sealed: seal_version(&self.seals, &self.state(), name, number, &value).expect("sealed"),
+            created_at: Timestamp::ZERO,
+        }
+    }
 }
 
 #[tokio::test]
@@ -62,6 +105,56 @@ async fn a_file_is_confirmed_only_up_to_a_time_at_which_it_lacked_nothing() {
     site.start_all();
     site.advance(1).await;
     assert_eq!(lag(&site).await, None);
+}
+
+#[tokio::test]
+async fn a_file_from_between_the_two_steps_of_a_rotation_is_not_complete() {
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    let (name, key, number) = ("first", site.id_of_key("first"), 2);
+    site.apply(Op::AddVersion {
+        name: name.to_owned(),
+        key,
+        number,
+        record: site.new_version(name, number),
+    });
+
+    let name = name.to_owned();
+    site.assert_needs_new_file(Op::UseVersion { name, key, number })
+        .await;
+}
+
+#[tokio::test]
+async fn a_file_without_a_merged_older_version_is_not_complete() {
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    let [older, newer] = [2, 3].map(|number| Op::MergeVersion {
+        name: "first".to_owned(),
+        key: site.id_of_key("first"),
+        number,
+        record: site.new_version("first", number),
+    });
+    site.apply(newer);
+
+    site.assert_needs_new_file(older).await;
+}
+
+#[tokio::test]
+async fn a_file_from_before_a_removed_key_was_added_is_not_complete() {
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    let removed = site.id_of_key("first");
+    site.apply(Op::RemoveKey {
+        name: "first".to_owned(),
+        deleted_at: Timestamp::ZERO,
+        hours: 720,
+    });
+    site.create_key("first");
+
+    site.assert_needs_new_file(Op::AddRemovedKey {
+        name: "first".to_owned(),
+        key: removed,
+        to: site.id_of_key("first"),
+        gives_hmac: false,
+    })
+    .await;
 }
 
 #[tokio::test]
