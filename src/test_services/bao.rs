@@ -219,9 +219,7 @@ impl Bao {
 
     /// Returns whether the server reports that it is sealed.
     pub fn is_sealed(&self) -> bool {
-        let response = self.try_root_request("GET", "sys/seal-status", &json!(null));
-        let status = response.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
-        status.is_some_and(|status| status["sealed"] == true)
+        self.reports_flag("sys/seal-status", "sealed")
     }
 
     /// Makes one attempt to unseal the server if it is sealed. Doesn't wait until it serves.
@@ -260,9 +258,14 @@ impl Bao {
 
     /// Returns whether this server is the active one of its cluster.
     pub fn is_active(&self) -> bool {
-        let response = self.try_root_request("GET", "sys/leader", &json!(null));
-        let leader = response.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
-        leader.is_some_and(|leader| leader["is_self"] == true)
+        self.reports_flag("sys/leader", "is_self")
+    }
+
+    /// Returns whether the server responds at `path` with a body in which `field` is true.
+    fn reports_flag(&self, path: &str, field: &str) -> bool {
+        self.try_root_request("GET", path, &json!(null))
+            .and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok())
+            .is_some_and(|body| body[field] == true)
     }
 
     /// Runs `bao operator raft snapshot COMMAND FILE` against this server. Returns whether it

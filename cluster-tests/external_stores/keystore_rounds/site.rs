@@ -20,7 +20,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 /// Pause before an operator repeats a command or looks at the status again.
 pub(super) const OPERATOR_PAUSE: Duration = Duration::from_millis(200);
 
-/// An entry that is written after each backup, so that its absence shows that a restore has taken effect.
+/// Path of an entry that no backup contains. It is written before each restore, so its absence shows that the restore is complete.
 const MARKER: &str = "kv/data/newer-than-the-backup";
 
 /// Time after which a restore of the keystore is repeated. A restore usually takes 6 s.
@@ -124,7 +124,7 @@ impl Keystore {
     /// Restores the last backup, and waits until both servers serve it.
     ///
     /// OpenBao continues a restore after its command has succeeded. If the active server loses its leadership in that time, as
-    /// on a busy machine, it seals itself and may abandon the restore. An operator then unseals it, and restores again.
+    /// on a busy machine, it seals itself and may abandon the restore. The server is then unsealed, and the restore repeated.
     pub(super) fn restore_backup(&self) {
         wait_for("the restore", 2 * WAIT_TIMEOUT, || {
             self.begin_restore()?;
