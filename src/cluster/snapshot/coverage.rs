@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
+use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_raft::RaftHandle;
-use keswick_state_machine::State;
+use keswick_state_machine::{State, VersionRecord, VersionStage};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -94,23 +95,41 @@ fn access_fingerprint(state: &State) -> u64 {
     hasher.finish()
 }
 
-/// Returns a hash for each key. The hash changes when the key gains a version or an added key,
-/// encrypts with another version, or is replaced by another key with the same name.
+/// Returns a hash for each key. The hash covers the key's ID, all of its key material, and which
+/// material is used for encryption and for HMACs.
 fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
     state.keys_from("").map(|(name, record)| {
         let mut hasher = DefaultHasher::new();
         // A rotation first adds a version, and then lets it encrypt. A file from between the two
         // steps has all versions, but restoring it would undo the rotation.
         (name, record.request_id, state.encrypting_version(name)).hash(&mut hasher);
+        hash_versions(state.version_records_of(name), &mut hasher);
 
-        for (number, version) in state.versions_of(name) {
-            (number, version.request_id).hash(&mut hasher);
-        }
-        for (id, _) in state.added_keys(name, record.request_id) {
-            id.hash(&mut hasher);
+        // An added key is a removed key whose ciphertexts this key decrypts.
+        for (id, added) in state.added_keys(name, record.request_id) {
+            (id, added.provides_hmac_key()).hash(&mut hasher);
+            hash_versions(state.removed_versions_of(name, id), &mut hasher);
         }
         hasher.finish()
     })
+}
+
+/// Hashes which `versions` a key has, and which of them are removed. A restored cluster would erase
+/// a version that is removed in the file, even if the operator has since undone that removal.
+fn hash_versions<'a>(
+    versions: impl Iterator<Item = (u32, &'a VersionRecord)>,
+    hasher: &mut DefaultHasher,
+) {
+    for (number, version) in versions {
+        let is_removed = matches!(
+            version.stage,
+            VersionStage::Removed { .. } | VersionStage::Erased
+        );
+        // Disabling the first version gives it a record, which must not change the hash.
+        if number != FIRST_VERSION || is_removed {
+            (number, version.request_id, is_removed).hash(hasher);
+        }
+    }
 }
 
 /// Counts of the keys that are in a snapshot file with all their versions.

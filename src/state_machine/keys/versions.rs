@@ -97,7 +97,7 @@ impl State {
 
     /// Iterates over all version records of a key. The first version is only included if it is
     /// disabled, removed or erased.
-    pub(crate) fn version_records_of(
+    pub fn version_records_of(
         &self,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {

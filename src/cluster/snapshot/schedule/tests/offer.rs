@@ -10,7 +10,7 @@
 //! file.
 
 use keswick_raft::{ConfirmedState, SnapshotFileSource as _, SnapshotReadError};
-use keswick_state_machine::{RequestId, VersionRecord, VersionStage};
+use keswick_state_machine::{RequestId, VersionChange, VersionRecord, VersionStage};
 use keswick_wire::backup::MemberSnapshots;
 
 use super::access::{delete_policy, put_policy};
@@ -20,6 +20,18 @@ use super::*;
 const CREATED_AT: i64 = 0;
 
 impl Site {
+    /// Creates a cluster with one key and one regular file, which node 0 has written.
+    async fn with_file_of_node_0() -> Self {
+        // Let all nodes announce themselves while the cluster needs no file, so that the lowest ID
+        // gets the first turn. Otherwise the node that lists its directory first would write.
+        let mut site = Self::unused(SEPARATE_DIRECTORIES);
+        site.advance(1).await;
+
+        site.create_key("first");
+        site.advance(INTERVAL).await;
+        site
+    }
+
     /// Stops `node`, and starts all other nodes.
     fn stop_only(&mut self, node: usize) {
         self.run_all_except(Some(node));
@@ -75,7 +87,30 @@ impl Site {
         self.state().key(name).expect("a key").request_id
     }
 
-    /// Returns a new version `number` for the key `name`, which only decrypts.
+    /// Removes the key `name`, and creates another key with that name. Returns the ID of the
+    /// removed key.
+    fn replace_key(&mut self, name: &str) -> RequestId {
+        let removed = self.id_of_key(name);
+        self.apply(Op::RemoveKey {
+            name: name.to_owned(),
+            deleted_at: Timestamp::ZERO,
+            hours: 720,
+        });
+        self.create_key(name);
+        removed
+    }
+
+    /// Returns an operation that adds the key with the ID `removed` to the current key `name`.
+    fn add_removed_key(&self, name: &str, removed: RequestId, gives_hmac: bool) -> Op {
+        Op::AddRemovedKey {
+            name: name.to_owned(),
+            key: removed,
+            to: self.id_of_key(name),
+            gives_hmac,
+        }
+    }
+
+    /// Returns a record for version `number` of the key `name`. The version only decrypts.
     fn new_version(&self, name: &str, number: u32) -> VersionRecord {
         let value = KeyVersion::generate_encoded("").expect("a key");
         VersionRecord {
@@ -89,8 +124,7 @@ impl Site {
 
 #[tokio::test]
 async fn a_file_is_confirmed_only_up_to_a_time_at_which_it_lacked_nothing() {
-    let mut site = Site::new(SEPARATE_DIRECTORIES);
-    site.advance(INTERVAL).await;
+    let mut site = Site::with_file_of_node_0().await;
     let lag = async |site: &Site| Some(site.listing(0, None).await.confirmation?.lag);
     assert_eq!(lag(&site).await, Some(0));
 
@@ -138,29 +172,67 @@ async fn a_file_without_a_merged_older_version_is_not_complete() {
 }
 
 #[tokio::test]
+async fn a_file_from_before_a_removed_version_was_restored_is_not_complete() {
+    // The first version is stored differently from the later ones.
+    for number in [1, 2] {
+        let mut site = Site::new(SEPARATE_DIRECTORIES);
+        for value in [b"version 2", b"version 3"] {
+            let state = &mut site.world.borrow_mut().state;
+            test_samples::rotate(&site.seals, state, "first", value);
+        }
+
+        let key = site.id_of_key("first");
+        let change_version = |change| Op::ChangeVersion {
+            name: "first".to_owned(),
+            key,
+            number,
+            change,
+        };
+        site.apply(change_version(VersionChange::Disable));
+        site.apply(change_version(VersionChange::Remove(720)));
+
+        site.assert_needs_new_file(change_version(VersionChange::Restore))
+            .await;
+    }
+}
+
+#[tokio::test]
 async fn a_file_from_before_a_removed_key_was_added_is_not_complete() {
     let mut site = Site::new(SEPARATE_DIRECTORIES);
-    let removed = site.id_of_key("first");
-    site.apply(Op::RemoveKey {
-        name: "first".to_owned(),
-        deleted_at: Timestamp::ZERO,
-        hours: 720,
-    });
-    site.create_key("first");
+    let removed = site.replace_key("first");
 
-    site.assert_needs_new_file(Op::AddRemovedKey {
+    let add = site.add_removed_key("first", removed, /* gives_hmac */ false);
+    site.assert_needs_new_file(add).await;
+}
+
+#[tokio::test]
+async fn a_file_from_before_a_switch_of_the_hmac_key_is_not_complete() {
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    let removed = site.replace_key("first");
+    site.apply(site.add_removed_key("first", removed, /* gives_hmac */ false));
+
+    let switch = site.add_removed_key("first", removed, /* gives_hmac */ true);
+    site.assert_needs_new_file(switch).await;
+}
+
+#[tokio::test]
+async fn a_file_without_a_merged_version_of_an_added_key_is_not_complete() {
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    let removed = site.replace_key("first");
+    site.apply(site.add_removed_key("first", removed, /* gives_hmac */ false));
+
+    site.assert_needs_new_file(Op::MergeVersion {
         name: "first".to_owned(),
         key: removed,
-        to: site.id_of_key("first"),
-        gives_hmac: false,
+        number: 2,
+        record: site.new_version("first", 2),
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_job_gets_a_newer_file_than_that_of_a_dead_member() {
-    let mut site = Site::new(SEPARATE_DIRECTORIES);
-    site.advance(INTERVAL).await;
+    let mut site = Site::with_file_of_node_0().await;
 
     // While node 0 is down, no member reports a file. So node 1 or 2 writes a regular one, which
     // has the new policy.
