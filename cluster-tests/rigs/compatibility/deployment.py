@@ -8,15 +8,17 @@ from pathlib import Path
 
 from connection import Connection
 from outcome import Json, Outcome
-from processes import TIMEOUT, Process, wait_for
+from processes import TIMEOUT, Process, repeat, wait_for
 from server import Program
 from signature import signed_headers
 
 # API port of each server. The cluster port is the next one. The archives contain these ports, so they can't change.
-PORTS = {"fs": 27401, "encryptedfs": 27402, "lone": 27403, "node1": 27411, "node2": 27421, "node3": 27431}
+PORTS = {"fs": 27401, "encryptedfs": 27402, "lone": 27403, "node1": 27411, "node2": 27421, "node3": 27431, "joiner": 27441}
 # Servers that run alone: two with key directories, and a cluster of one node.
 SINGLE_SERVERS = ("fs", "encryptedfs", "lone")
 MEMBERS = ("node1", "node2", "node3")
+# An empty node that joins one of the clusters.
+JOINER = "joiner"
 
 
 class Failure(Exception):
@@ -42,6 +44,12 @@ class Node(Process):
 
     def wait_until_ready(self) -> None:
         wait_for(f"{self.name} to be ready", lambda: self.send("GET /v1/ready").ok)
+
+    def admit(self, node: "Node") -> None:
+        request = {"name": node.name, "address": f"127.0.0.1:{PORTS[node.name] + 1}", "learner": True}
+        outcome = repeat(lambda: self.send("POST /v1/cluster/join", request), lambda outcome: outcome.ok or not node.is_running())
+        node.check_running()
+        self.require(outcome.ok, f"{node.name} cannot join: {outcome.body!r}")
 
     def stop(self) -> None:
         self.connection.close()
@@ -88,12 +96,14 @@ class Node(Process):
 
 @contextmanager
 def running(program: Program, directory: Path, *names: str) -> Iterator[list[Node]]:
-    """Starts the servers, waits until they are ready, and stops them at the end of the block."""
+    """Starts the servers, waits until they are ready, and stops them at the end of the block. The first one admits `JOINER`."""
     nodes = [Node(program, directory, name) for name in names]
     try:
         for node in nodes:
             node.start()
         for node in nodes:
+            if node.name == JOINER:
+                nodes[0].admit(node)
             node.wait_until_ready()
         yield nodes
         for node in nodes:

@@ -5,32 +5,34 @@ Functions that return a number return how many ciphertexts they have checked.
 
 import hashlib
 import json
+import re
 import shutil
 from contextlib import closing
 from pathlib import Path
 
 import released_make as stored
-from deployment import MEMBERS, SINGLE_SERVERS, Node, running
+from deployment import JOINER, MEMBERS, Node, running
 from outcome import Json
-from processes import wait_for
+from processes import repeat, wait_for
 from server import Program
+
+# First release whose data directories have a second copy of the log.
+MIRROR_RELEASE = (0, 4)
 
 
 def check(program: Program, directory: Path) -> str:
     expected = json.loads((directory / "expect.json").read_bytes())
-    cluster, count = expected["stores"]["cluster"], 0
-    for name in SINGLE_SERVERS:
+    stores, count = expected["stores"], 0
+    cluster = stores["cluster"]
+    has_mirror = tuple(map(int, expected["version"].split(".")[:2])) >= MIRROR_RELEASE
+    for name in ("fs", "encryptedfs"):
         with running(program, directory, name) as (node,):
-            count += verify_store(node, expected["stores"][name])
-            undo_states(node, expected["stores"][name])
+            count += verify_store(node, stores[name])
 
-    with running(program, directory, *MEMBERS) as nodes:
-        for node in nodes:
-            count += verify_store(node, cluster)
-            if "imports" in cluster:
-                node.require(node.send("DELETE /v1/key/delete/essential").status == 409, "the key is no longer essential")
-            verify_named_admin(node, cluster, stored.SHARED_VALUES[-1])
-        undo_states(nodes[-1], cluster)
+    for names, store in ((("lone",), stores["lone"]), (MEMBERS, cluster)):
+        if has_mirror:
+            count += verify_rebuild(program, directory, names, store)
+        count += verify_join(program, directory, names, store)
 
     for name in MEMBERS:
         shutil.rmtree(directory / f"data-{name}")
@@ -43,11 +45,85 @@ def check(program: Program, directory: Path) -> str:
         count += verify_store(last, cluster)
         # A snapshot file omits the named admins.
         verify_named_admin(last, cluster, 403)
-        undo_states(last, cluster)
+        undo_states([last], cluster)
 
     rotated = sorted(path.name for path in directory.glob("audit/audit.jsonl?*") if path.suffix not in (".key", ".head"))
     program.output(directory / "audit", f"audit verify {' '.join(rotated)} audit.jsonl")
-    return f"{count} ciphertexts of {expected['version']} checked, snapshot restored, audit log verified"
+    replays = "by a new node and in a rebuild" if has_mirror else "by a new node"
+    return f"{expected['version']}: {count} ciphertexts checked, logs replayed {replays}, snapshot restored, audit log verified"
+
+
+def verify_join(program: Program, directory: Path, names: tuple[str, ...], store: Json) -> int:
+    """Checks the members with their stored state, and an empty node that gets their log."""
+    config, sections = (directory / f"{names[0]}.yml").read_text(), stored.settings(JOINER)
+    if "kv_mount" not in config:
+        del sections["transit"]["kv_mount"]
+    sections = {name: section for name, section in sections.items() if name in config}
+    stored.write_config(directory, JOINER, re.findall(r"[0-9a-f]{64}", config)[0], sections)
+
+    with running(program, directory, *names, JOINER) as nodes:
+        count = verify_replay(nodes, store)
+    shutil.rmtree(directory / f"data-{JOINER}")
+    return count
+
+
+def verify_rebuild(program: Program, directory: Path, names: tuple[str, ...], store: Json) -> int:
+    """Destroys the databases of a majority in a copy of `directory`, and checks what the nodes rebuild from the second copy of the log."""
+    copy, damaged = shutil.copytree(directory, directory.with_name(f"rebuilt-{names[0]}")), names[-2:]
+    for name in damaged:
+        database = copy / f"data-{name}/db/db"
+        database.write_bytes(b"\xa5" * database.stat().st_size)
+
+    with running(program, copy, *names) as nodes:
+        for node in nodes:
+            has_rebuilt = "has rebuilt the database" in node.log.read_text()
+            node.require(has_rebuilt == (node.name in damaged), "exactly the damaged nodes must rebuild their databases")
+        return verify_replay(nodes, store)
+
+
+def verify_replay(nodes: list[Node], store: Json) -> int:
+    """Checks all nodes of a cluster, of which the last one has applied the stored log again, and compares their states."""
+    # The secrets in `kv` include purged ones, whose erasure has replaced the start of the log with a Raft snapshot.
+    if "kv" not in store:
+        for node in nodes:
+            node.require(not raft_snapshot_index(node), "it has a Raft snapshot, so the log may not have been replayed from its start")
+    for node in nodes[1:]:
+        verify_same_state(nodes[0], node, store)
+
+    count = 0
+    for node in nodes:
+        count += verify_store(node, store)
+        if "imports" in store:
+            node.require(node.send("DELETE /v1/key/delete/essential").status == 409, "the key is no longer essential")
+        verify_named_admin(node, store, stored.SHARED_VALUES[-1])
+    undo_states(nodes, store)
+    return count
+
+
+def raft_snapshot_index(node: Node) -> int:
+    return max((int(file.name[:20]) for file in node.directory.glob(f"data-{node.name}/snapshots/*.snap")), default=0)
+
+
+def shown_state(node: Node, store: Json) -> dict[str, Json]:
+    """Returns the response to each request that describes stored data. No route shows a digest of the state."""
+    routes = ["key/deleted/*", *(f"key/describe/{name}?versions" for name in listed(node, "key"))]
+    routes += [f"policy/read/{name}" for name in listed(node, "policy")]
+    # The admin is from the configuration file, and its creation time is that of the request.
+    admin = node.call("GET /v1/identity/self/describe")["identity"]
+    routes += [f"identity/describe/{name}" for name in listed(node, "identity") - {admin}]
+    if "kv" in store or "secrets" in store:
+        routes += [f"cluster/kv/list?kind={kind}" for kind in ("current", "removed", "destroyed")]
+    return {route: node.call(f"GET /v1/{route}") for route in routes}
+
+
+def verify_same_state(first: Node, second: Node, store: Json) -> None:
+    def differences() -> list[Json]:
+        one, other = shown_state(first, store), shown_state(second, store)
+        return [(route, one.get(route), other.get(route)) for route in one | other if one.get(route) != other.get(route)]
+
+    # A background task, such as a scheduled rotation, may change the state between the two readings.
+    found = repeat(differences, lambda found: not found, 20)
+    second.require(not found, f"its state differs from that of {first.name}: {found[:3]}")
 
 
 def verify_store(node: Node, store: Json) -> int:
@@ -82,12 +158,19 @@ def verify_key(node: Node, key: str, expected: Json) -> int:
     return verify_ciphertexts(node, key, expected["uses"])
 
 
-def verify_listed(node: Node, keys: set[str]) -> None:
-    missing, pattern = set(keys), "*"
+def listed(node: Node, kind: str) -> set[str]:
+    """Returns the names of all keys, policies or identities."""
+    names: set[str] = set()
+    pattern = "*"
     while pattern:
-        page = node.call(f"GET /v1/key/list/{pattern}")
-        missing -= set(page["names"])
+        page = node.call(f"GET /v1/{kind}/list/{pattern}")
+        names.update(page["identities" if kind == "identity" else "names"] or [])
         pattern = page.get("continue_at")
+    return names
+
+
+def verify_listed(node: Node, keys: set[str]) -> None:
+    missing = keys - listed(node, "key")
     node.require(not missing, f"keys are not listed: {sorted(missing)}")
 
 
@@ -113,11 +196,12 @@ def verify_state(node: Node, key: str, expected: Json) -> int:
     return len(expected["uses"]) + verify_ciphertexts(node, key, expected.get("later", []))
 
 
-def undo_states(node: Node, store: Json) -> None:
-    """Restores and enables the removed and disabled keys, KV secrets and versions, and checks that they work again."""
+def undo_states(nodes: list[Node], store: Json) -> None:
+    """Restores and enables the removed and disabled keys, KV secrets and versions, and checks that they work again at all nodes."""
+    node = nodes[-1]
     # Start with the current secrets, because a restored secret may replace one.
     for secret in sorted(store.get("kv", []), key=lambda secret: bool(secret["removed_id"])):
-        restore_kv_secret(node, secret)
+        restore_kv_secret(nodes, secret)
     if "secrets" in store:
         restore_shared_secrets(node, store["secrets"]["reader"])
     for key, expected in store.get("states", {}).items():
@@ -131,7 +215,8 @@ def undo_states(node: Node, store: Json) -> None:
             case "removed-version":
                 node.call(f"PUT /v1/key/restore/{key}", {"version": 1})
                 node.call(f"PUT /v1/key/enable/{key}", {"version": 1})
-        verify_key(node, key, expected)
+        for reader in nodes:
+            verify_key(reader, key, expected)
 
 
 def verify_policy(node: Node, name: str, identity: str) -> None:
@@ -203,9 +288,9 @@ def verify_kv_version(node: Node, path: str, number: int, expected: Json) -> Non
     node.require(matches, f"the {expected['state']} version {number} of {path} gives {outcome.status} {outcome.body[:400]!r}")
 
 
-def restore_kv_secret(node: Node, secret: Json) -> None:
+def restore_kv_secret(nodes: list[Node], secret: Json) -> None:
     """Restores and undeletes a secret and its versions, and checks that only the purged versions stay unreadable."""
-    path = secret["path"]
+    node, path = nodes[-1], secret["path"]
     restore = f"POST /v1/cluster/kv/restore/{stored.KV_MOUNT}/{path}"
     if secret["removed_id"]:
         node.call(f"DELETE /v1/{stored.KV_MOUNT}/metadata/{path}")
@@ -215,7 +300,8 @@ def restore_kv_secret(node: Node, secret: Json) -> None:
         if version["state"] in ("destroyed", "purged"):
             node.send(restore, {"version": number})
         node.call(f"PUT /v1/{stored.KV_MOUNT}/undelete/{path}", {"versions": [number]})
-        verify_kv_version(node, path, number, version if version["state"] == "purged" else version | {"state": "readable"})
+        for reader in nodes:
+            verify_kv_version(reader, path, number, version if version["state"] == "purged" else version | {"state": "readable"})
 
 
 def verify_reads(node: Node, token: str, expected: dict[str, str | int]) -> None:

@@ -10,7 +10,7 @@ import os
 import re
 from pathlib import Path
 
-from deployment import MEMBERS, PORTS, SINGLE_SERVERS, Node, running
+from deployment import JOINER, MEMBERS, PORTS, SINGLE_SERVERS, Node, running
 from outcome import Json
 from processes import wait_for
 from server import Program
@@ -31,7 +31,6 @@ TRANSIT_PLAINTEXT, TRANSIT_CONTEXT = "ZG90cw==", "YQ=="
 KV_MOUNT = "secret"
 SHARED_VALUES = [f"Büro {version}" for version in (1, 2, 3, 4)]
 
-KV_RELEASE = (0, 7)
 # Limits of MOUNT/PATH and of a value.
 KV_PATH_BYTES, KV_VALUE_BYTES = 200, 15360
 
@@ -52,10 +51,9 @@ def make(program: Program, directory: Path) -> str:
             "attributes": create_attributes(second),
             "imports": {"imported": import_from_vault(second), "file": encrypt_file(second)},
             "signing": {f"signer-{kind}": create_signing_key(second, f"signer-{kind}", kind) for kind in SIGNING_TYPES},
+            "kv": create_kv_secrets(second),
+            "secrets": create_shared_secrets(second),
         }
-        if program.release >= KV_RELEASE:
-            stores["cluster"]["kv"] = create_kv_secrets(second)
-            stores["cluster"]["secrets"] = create_shared_secrets(second)
         first.command("cluster snapshot save backup.kes")
     version = program.output(directory, "--version").split()[1]
     (directory / "expect.json").write_text(json.dumps({"version": version, "stores": stores}, indent=1))
@@ -73,13 +71,17 @@ def configure(program: Program, directory: Path) -> None:
     program.output(directory, "cluster root-key new --out root.key")
     (directory / "master.key").write_bytes(os.urandom(32))
     admin = re.findall(r"[0-9a-f]{64}", program.output(directory, "identity of admin.crt"))[0]
+    for name in (*SINGLE_SERVERS, *MEMBERS):
+        write_config(directory, name, admin, settings(name))
+
+
+def write_config(directory: Path, name: str, admin: str, sections: dict[str, Json]) -> None:
     common = {"version": "v1", "admin": {"identity": admin}, "tls": {"key": "server.key", "cert": "server.crt"}}
-    for name, port in PORTS.items():
-        config = {**common, "address": f"127.0.0.1:{port}", **settings(program, name)}
-        (directory / f"{name}.yml").write_text(json.dumps(config, indent=2))
+    config = {**common, "address": f"127.0.0.1:{PORTS[name]}", **sections}
+    (directory / f"{name}.yml").write_text(json.dumps(config, indent=2))
 
 
-def settings(program: Program, name: str) -> dict[str, Json]:
+def settings(name: str) -> dict[str, Json]:
     if name == "fs":
         audit = {"mode": "required", "file": {"path": "audit/audit.jsonl", "rotate": {"size": "64KiB"}}}
         return {"keystore": {"fs": {"path": "keys-fs"}}, "audit": audit}
@@ -92,10 +94,9 @@ def settings(program: Program, name: str) -> dict[str, Json]:
         "api": f"https://127.0.0.1:{PORTS[name]}",
         "path": f"data-{name}",
         "root_key": {"file": "root.key"},
-        "members": members,
+        **({"advertise": members[name]} if name == JOINER else {"members": members}),
     }
-    kv = {"kv_mount": KV_MOUNT} if program.release >= KV_RELEASE else {}
-    return {"cluster": cluster, "transit": {"enabled": True, **kv}, "aws_kms": {"enabled": True}}
+    return {"cluster": cluster, "transit": {"enabled": True, "kv_mount": KV_MOUNT}, "aws_kms": {"enabled": True}}
 
 
 def use_key(node: Node, key: str) -> list[list[str]]:
