@@ -2,8 +2,8 @@
 """Saves the data of a release, and checks that later programs can still use it.
 
   released.py make  KES DATA      stores every kind of data with the program KES, and packs it as DATA
-  released.py check KES DATA      checks that KES serves everything in a copy of DATA
-  released.py roll  OLD NEW DATA  replaces the nodes of a cluster under load: OLD with NEW, then OLD, then NEW
+  released.py check KES DATA      checks that KES serves everything in a copy of DATA, also after it has replayed the logs
+  released.py roll  OLD NEW DATA  upgrades clusters from OLD to NEW under load, and downgrades them
   released.py mix   TWO ONE DATA  kills the leaders of a cluster in which two nodes run the program TWO, and one runs ONE
 
 A program may be compressed (kes.xz). DATA is a .tar.xz file. The exit code is 0 if all checks pass.
@@ -28,7 +28,7 @@ VERBS = {"make": 2, "check": 2, "roll": 3, "mix": 3}
 
 
 def load_program(path: Path, work: Path) -> Program:
-    return unpack(path, Path(tempfile.mkdtemp(dir=work))) if path.suffix == ".xz" else Program(path.name, path)
+    return unpack(path, Path(tempfile.mkdtemp(dir=work))) if path.suffix == ".xz" else Program(None, path)
 
 
 def run(verb: str, programs: list[Program], data: Path, directory: Path) -> str:
@@ -58,7 +58,7 @@ def main(verb: str = "", *arguments: str) -> int:
         try:
             print(run(verb, [load_program(path, Path(work)) for path in paths], data, Path(work, "data")))
         except (Failure, OSError, RuntimeError) as error:
-            print(f"FAILED: {error}", file=sys.stderr)
+            print(f"FAILED: {data}: {error}", file=sys.stderr)
             return 1
     return 0
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from deployment import MEMBERS, Node, running
 from processes import wait_for
-from released_check import verify_listed, verify_store
+from released_check import raft_snapshot_index, verify_listed, verify_store
 from released_roll import Load, wait_for_progress
 from server import Program
 
@@ -21,10 +21,6 @@ def metric(node: Node, name: str) -> float:
     values = re.findall(rf"(?m)^{name} (\S+)$", node.send("GET /v1/metrics").body.decode())
     node.require(values, f"the metric {name} is missing")
     return float(values[0])
-
-
-def raft_snapshot_index(node: Node) -> int:
-    return max((int(file.name[:20]) for file in node.directory.glob(f"data-{node.name}/snapshots/*.snap")), default=0)
 
 
 def make_leader(node: Node) -> None:
@@ -68,7 +64,7 @@ def mix(two_nodes: Program, one_node: Program, directory: Path) -> str:
         last.wait_until_ready()
         first.call("PUT /v1/key/create/edited")
 
-        load = Load(0, nodes)
+        load = Load(0, nodes, waits=True)
         task = pool.submit(load.run, store, done)
         try:
             for killed, successor in ((last, first), (first, last)):

@@ -1,18 +1,24 @@
-"""Upgrades, downgrades and upgrades a cluster of three, one node at a time, while clients use it."""
+"""Upgrades and downgrades clusters of three, one node at a time and the leader last, while clients use them."""
 
 import itertools
 import json
+import re
+import shutil
 import threading
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from deployment import MEMBERS, Node, require, running
 from outcome import Json, Outcome
-from released_check import verify_keys, verify_listed
 from processes import repeat, wait_for
+from released_check import verify_keys, verify_listed
+from released_make import create_keys, settings, write_config
 from server import Program
 
 CLIENTS = 4
+# Lowest feature level at which the new program serves clients.
+SERVED_LEVEL = 6
 DECRYPTIONS_PER_CREATION = 19
 
 
@@ -22,13 +28,14 @@ def is_response(outcome: Outcome) -> bool:
 
 
 class Load:
-    """A client that decrypts and creates keys at all nodes in turn."""
+    """A client that decrypts and creates keys at all nodes in turn. Unless it `waits`, it tries each node only once for a request."""
 
-    def __init__(self, number: int, nodes: list[Node]) -> None:
-        self.number = number
+    def __init__(self, number: int, nodes: list[Node], *, waits: bool = False) -> None:
+        self.number, self.waits = number, waits
         self.connections = itertools.cycle([node.connect() for node in nodes])
         self.created: set[str] = set()
         self.requests = self.failovers = 0
+        self.longest_seconds = 0.0
 
     def run(self, store: Json, done: threading.Event) -> None:
         key, expected = next(iter(store["keys"].items()))
@@ -54,7 +61,10 @@ class Load:
             return outcome
 
         self.requests += 1
-        return repeat(attempt, is_response)
+        began, failovers = time.monotonic(), self.failovers
+        outcome = repeat(attempt, lambda outcome: is_response(outcome) or (not self.waits and self.failovers - failovers == len(MEMBERS)))
+        self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
+        return outcome
 
 
 def wait_for_progress(load: Load, task: Future[None]) -> None:
@@ -65,27 +75,61 @@ def wait_for_progress(load: Load, task: Future[None]) -> None:
         task.result()
 
 
+def status(node: Node, field: str) -> Json:
+    return node.call("GET /v1/cluster/status").get(field)
+
+
 def roll(old: Program, new: Program, directory: Path) -> str:
     store = json.loads((directory / "expect.json").read_bytes())["stores"]["cluster"]
+    with running(old, directory, *MEMBERS) as nodes:
+        stored = replace_under_load(nodes, old, new, store)
+
+    # With this setting, 0.10.0 keeps a new cluster at level 0. The first upgraded node must raise the level to become ready.
+    admin = re.findall(r"[0-9a-f]{64}", (directory / "node1.yml").read_text())[0]
+    for name in MEMBERS:
+        shutil.rmtree(directory / f"data-{name}")
+        sections = settings(name)
+        sections["cluster"]["raise_level_after"] = "never"
+        write_config(directory, name, admin, sections)
+    with running(old, directory, *MEMBERS) as nodes:
+        store = create_keys(nodes[0], "held", 5)
+        require(not status(nodes[0], "level"), f"{old.name} no longer founds clusters at level 0, so this case can be deleted")
+        held = replace_under_load(nodes, old, new, store)
+    return f"the stored cluster: {stored}\na cluster that was held at level 0: {held}"
+
+
+def replace_under_load(nodes: list[Node], old: Program, new: Program, store: Json) -> str:
+    """Upgrades the followers and goes back. Then upgrades, downgrades and upgrades all nodes."""
     done = threading.Event()
-    with running(old, directory, *MEMBERS) as nodes, ThreadPoolExecutor(CLIENTS) as pool:
+    with ThreadPoolExecutor(CLIENTS) as pool:
         loads = [Load(number, nodes) for number in range(CLIENTS)]
         tasks = {load: pool.submit(load.run, store, done) for load in loads}
         try:
-            for program, node in itertools.product((new, old, new), nodes):
-                node.stop()
-                node.program = program
-                node.start()
-                node.wait_until_ready()
-                for load, task in tasks.items():
-                    wait_for_progress(load, task)
+            for program, count in ((new, 2), (old, 2), (new, 3), (old, 3), (new, 3)):
+                leader = status(nodes[0], "leader")
+                require(leader in MEMBERS, "the cluster has no leader")
+                pending = [node for node in nodes if node.program is not program]
+                for node in sorted(pending, key=lambda node: node.name == leader)[:count]:
+                    replace_program(node, program)
+                    for load, task in tasks.items():
+                        wait_for_progress(load, task)
         finally:
             done.set()
         for task in tasks.values():
             task.result()
-        created = {key for load in loads for key in load.created}
-        for node in nodes:
-            verify_keys(node, store)
-            verify_listed(node, created)
+
+    created = {key for load in loads for key in load.created}
+    for node in nodes:
+        verify_keys(node, store)
+        verify_listed(node, created)
     requests, failovers = sum(load.requests for load in loads), sum(load.failovers for load in loads)
-    return f"upgraded, downgraded, upgraded: {requests} requests, {len(created)} keys created, {failovers} failovers, 0 failed"
+    longest = max(load.longest_seconds for load in loads)
+    return f"{requests} requests, {len(created)} keys created, {failovers} failovers, 0 failed, the longest took {longest:.1f} s"
+
+
+def replace_program(node: Node, program: Program) -> None:
+    node.stop()
+    node.program = program
+    node.start()
+    node.wait_until_ready()
+    wait_for(f"{node.name} to have level {SERVED_LEVEL}", lambda: status(node, "level") == SERVED_LEVEL)
