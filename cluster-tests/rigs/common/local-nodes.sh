@@ -32,6 +32,14 @@ start_nodes() { # N...
     for node in "$@"; do admin cluster status --wait --server "$(address "$node")" >/dev/null; done
 }
 
+# Unpacks a directories.tar.xz of compatibility/releases, and adapts the absolute paths in it to this directory.
+unpack_directories() { # ARCHIVE
+    tar --extract --no-same-owner --file "$1"
+    grep -rlIF "$(<origin)/" . | xargs sed -i "s|$(<origin)/|$work/|g"
+    openssl x509 -checkend 86400 -in kes-cluster/node1/server.crt >/dev/null ||
+        fail "the certificates in $1 have expired: see 'Directories' in cluster-tests/rigs/compatibility/releases/README.md"
+}
+
 presented_certificate() { # N
     # Ignore the error: the node ends the connection, because this client has no certificate.
     { client openssl s_client -connect "$(address "$1")" </dev/null 2>/dev/null || true; } | openssl x509
