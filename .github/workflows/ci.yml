@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The groups of `.ci/run --list`. A group leaves out `released-programs`, which builds these programs only if it is named.
+        # The groups of `.ci/run --list`. A group leaves out `released-programs`, which builds the previous release only if it is named.
         group: [lints, rust, stores, operations, platforms, timed, released-programs]
     env:
       # The sandbox for Docker needs cgroup v1, which these runners lack. Their own engine also tests the public images.
@@ -33,7 +33,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The released programs are built from their commits.
+          # The previous release is built from its commit.
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:

@@ -45,7 +45,7 @@ jobs:
           if-no-files-found: error
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run packages
 
-  # Tests the programs of the archives, and upgrades clusters of all released programs to them.
+  # Tests the programs of the archives, and upgrades clusters of the previous release to them.
   upgrade:
     needs: linux
     runs-on: ubuntu-24.04
@@ -54,7 +54,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The released programs are built from their commits.
+          # The previous release is built from its commit.
           fetch-depth: 0
       - run: |
           tag=$(git describe --tags --abbrev=0 --match 'v*' HEAD^) || exit 0

@@ -29,7 +29,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The released programs are built from their commits.
+          # The previous release is built from its commit.
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs each job of the playbooks on hosts with the real systemd, sshd and packages, while MinIO is under load. Needs root.
 #
-#     cluster-tests/rigs/ansible/check.sh KES RELEASED-KES.xz MINIO MC OPENBAO [JOB]...
+#     cluster-tests/rigs/ansible/check.sh KES PREVIOUS-KES MINIO MC OPENBAO [JOB]...
 #     cluster-tests/rigs/ansible/check.sh KES
 #
 # All paths are absolute. Without a JOB, all of them run. The installation and the upgrade always come first. The second form
@@ -16,9 +16,9 @@ pack "$1" new.deb
 dpkg-deb --extract new.deb unpacked
 first_package=new.deb load='' chosen=(installation restart)
 if [ $# -gt 1 ]; then
-    xz --decompress --stdout "$2" >released-kes
-    chmod +x released-kes
-    pack "$work/released-kes" old.deb
+    pack "$2" old.deb
+    # The playbook reads the release from the package. This one could not open data of feature level 6.
+    pack "$2" too-old.deb 0.6.0
     ln -s "$3" bin/minio && ln -s "$4" bin/mc && ln -s "$5" bin/bao
     first_package=old.deb chosen=(installation start_minio upgrade "${@:6}")
     [ $# -gt 5 ] || chosen+=(restart settings renewal growth lost_host dead_host rotation wrapped_keys revoked_secret missing_routes restore)
@@ -107,8 +107,7 @@ upgrade() {
     succeeds upgrade -e kes_package=new.deb
     healthy | jq -e --argjson old "$before" '.level == $old.level and all(.members[]; .version != $old.members[0].version)'
     changes_no_host succeeds upgrade -e kes_package=new.deb
-    kes cluster upgrade
-    changes_no_host stops_with "data needs [0-9.]+ or newer" upgrade -e kes_package=old.deb
+    changes_no_host stops_with "data needs [0-9.]+ or newer" upgrade -e kes_package=too-old.deb
 }
 
 restart() {

@@ -7,10 +7,8 @@ from recording import Recording, restart, start, wait_for_port, wait_until_ready
 from processes import repeat, wait_for
 from server import DIRECTORY_KEYSTORE, cluster_node
 
-
-def without_aws(recording: Recording) -> dict[str, object]:
-    """Returns settings that disable the AWS KMS API, whose key would prevent the restore of a snapshot."""
-    return {"aws_kms": {}} if recording.program.release >= (0, 3) else {}
+# Disables the AWS KMS API, whose key would prevent the restore of a snapshot.
+WITHOUT_AWS: dict[str, object] = {"aws_kms": {}}
 
 
 def change(client: Client, route: str, body: object = None) -> None:
@@ -82,14 +80,14 @@ def snapshots(recording: Recording) -> None:
     snapshot = source.kes("GET /v1/cluster/snapshot").body
     source.kes("POST /v1/cluster/snapshot/inspect", snapshot)
 
-    target = recording.serve(cluster_node() | without_aws(recording))
+    target = recording.serve(cluster_node() | WITHOUT_AWS)
     for kind, last_step in (("restore", "commit"), ("merge", "compare"), ("merge", "commit")):
         upload = target.kes(f"POST /v1/cluster/{kind}/begin").get("id")
         target.kes(f"PUT /v1/cluster/restore/data/{upload}/0", snapshot)
         target.kes(f"POST /v1/cluster/{kind}/{last_step}/{upload}")
         target.kes("GET /v1/key/describe/saved")
 
-    target = recording.serve(cluster_node() | without_aws(recording))
+    target = recording.serve(cluster_node() | WITHOUT_AWS)
     (target.server.directory / "saved.snapshot").write_bytes(snapshot)
     target.command("cluster snapshot restore saved.snapshot")
 

@@ -69,7 +69,7 @@ def unserved(recording: Recording) -> None:
     ]
     token = recording.credentials.api_keys["admin"]
     logins = {"a certificate": {}, "a token": {"X-Vault-Token": token}, "a bearer token": {"Authorization": f"Bearer {token}"}}
-    servers: dict[str, dict[str, object]] = {"on": {}, "off": {"transit": {}}} if recording.program.release >= (0, 3) else {"off": {}}
+    servers: dict[str, dict[str, object]] = {"on": {}, "off": {"transit": {}}}
     for transit, settings in servers.items():
         client = recording.serve({**DIRECTORY_KEYSTORE, **settings})
         for route in routes:

@@ -35,7 +35,6 @@ def tokens(client: Client) -> None:
     }
     for name, headers in logins.items():
         client.vault("GET /v1/auth/token/lookup-self", note=f" with {name}", headers=headers)
-    client.vault("PUT /v1/auth/token/revoke-self")
 
 
 def restore(client: Client) -> None:

@@ -28,7 +28,7 @@ class Reading:
 
 
 def encrypt(client: Client, key: str) -> Iterator[Reading]:
-    """Encrypts in each API that the server has, and yields the requests that decrypt the results."""
+    """Encrypts in each API, and yields the requests that decrypt the results."""
     extras: list[Body] = [{}, {"context": CONTEXT}]
     for extra in extras:
         text = client.kes(f"PUT /v1/key/encrypt/{key}", {"plaintext": PLAINTEXT} | extra)
@@ -38,8 +38,6 @@ def encrypt(client: Client, key: str) -> Iterator[Reading]:
             yield Reading(client.kes, f"PUT /v1/key/decrypt/{key}", body, ("plaintext",), plaintext)
     route, body = f"PUT /v1/key/hmac/{key}", {"message": PLAINTEXT}
     yield Reading(client.kes, route, body, ("hmac",), client.kes(route, body).get("hmac"))
-    if "transit" not in client.server.config:
-        return
 
     extras += [{"associated_data": CONTEXT}, {"nonce": NONCE}]
     for extra in extras:
@@ -85,12 +83,3 @@ def upgraded_cluster(recording: Recording) -> None:
 
 def upgraded_directory(recording: Recording) -> None:
     upgrade_and_downgrade(recording, recording.serve(DIRECTORY_KEYSTORE))
-
-
-def changed_admin(recording: Recording) -> None:
-    client = recording.serve(DIRECTORY_KEYSTORE)
-    client.caller = "other"
-    client.server.config["admin"] = {"identity": client.identities["other"]}
-    restart(client, recording.successor)
-    client.fetch_aws_secret()
-    client.aws("ListKeys", {})

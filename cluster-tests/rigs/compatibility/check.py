@@ -1,5 +1,5 @@
 #!/usr/bin/env -S python3 -B
-"""Checks that the requests and commands that succeed with a released program also succeed with a new one."""
+"""Checks that the requests and commands that succeed with the previous release also succeed with a new one."""
 
 import argparse
 import re
@@ -14,7 +14,7 @@ from outcome import Outcome, differences
 from recording import Recording
 from routes import all_routes, uncovered
 from scenarios import SCENARIOS, Scenario, cluster
-from server import Credentials, Program, isolate, unpack
+from server import Credentials, Program, isolate
 
 # Number of scenarios that run at the same time. They mostly wait for servers.
 JOBS = 4
@@ -65,16 +65,10 @@ def report(pairs: dict[Run, Run], results: Results, routes: list[str]) -> bool:
     return not problems
 
 
-def check(new: Program, archives: list[Path], directory: Path, verbose: bool) -> bool:
-    releases = sorted((unpack(archive, directory) for archive in archives), key=lambda program: program.release)
-    credentials = Credentials(releases[0], directory / "credentials")
-    pairs = {
-        (scenario, old, old): (scenario, old if scenario.upgrades else new, new)
-        for scenario in SCENARIOS
-        for old in releases
-        if old.release >= scenario.since
-    }
-    # Scenarios that no release supports yet still run, because they cover new routes.
+def check(new: Program, old: Program, directory: Path, verbose: bool) -> bool:
+    credentials = Credentials(old, directory / "credentials")
+    pairs = {(scenario, old, old): (scenario, old if scenario.upgrades else new, new) for scenario in SCENARIOS if not scenario.is_new}
+    # Scenarios that the previous release lacks still run, because they cover new routes.
     of_new = [(scenario, new, new) for scenario in SCENARIOS if not scenario.upgrades]
     runs = list(dict.fromkeys([*of_new, *pairs, *pairs.values()]))
     with ThreadPoolExecutor(JOBS) as pool:
@@ -90,15 +84,13 @@ def check(new: Program, archives: list[Path], directory: Path, verbose: bool) ->
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("kes", type=Path, help="the new program")
-    parser.add_argument("released", type=Path, help="directory with a file COMMIT/kes.xz for each release")
+    parser.add_argument("previous", type=Path, help="the program of the previous release")
     parser.add_argument("--verbose", action="store_true", help="print the outcome of every case")
     arguments = parser.parse_args()
-    archives = sorted(arguments.released.glob("*/kes.xz"))
-    if not archives:
-        parser.error(f"{arguments.released} has no released programs")
     isolate()
     with tempfile.TemporaryDirectory() as directory:
-        return 0 if check(Program("new", arguments.kes.resolve()), archives, Path(directory), arguments.verbose) else 1
+        new, old = Program("new", arguments.kes.resolve()), Program(None, arguments.previous.resolve())
+        return 0 if check(new, old, Path(directory), arguments.verbose) else 1
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import Any
 
 from client import Client
-from outcome import MISSING, Outcome
+from outcome import Outcome
 from processes import wait_for
 from server import Credentials, Program, Server
 
@@ -72,4 +72,4 @@ def wait_until_ready(client: Client) -> None:
 
 def has_highest_level(client: Client) -> bool:
     status = client.send("GET /v1/cluster/status")
-    return status.ok and status.get("members", 0, "level") in (MISSING, status.get("level"))
+    return status.ok and status.get("members", 0, "level") == status.get("level")

@@ -27,6 +27,8 @@ def all_routes(listing: Outcome) -> list[str]:
         raise ValueError("/v1/api doesn't list all routes of route/table.rs: add the missing ones here")
     string = r'"([^"]*)",\s*'
     routes += [f"{method} /v1/{path}" for method, path in table("transit/route.rs", "SERVER_ROUTES", string * 2)]
+    # This route always fails, because tokens can't be revoked.
+    routes.remove("PUT /v1/auth/token/revoke-self")
     for method, before, after in table("transit/route.rs", "KEY_ROUTES", string * 3):
         routes.append(f"{method} /v1/transit/{before}[^/]+{after}")
     routes += [f"{method} /v1/transit/{path}" for method, path in table("transit/route.rs", "MOUNT_ROUTES", string * 2)]

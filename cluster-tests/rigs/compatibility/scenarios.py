@@ -20,8 +20,8 @@ from server import DIRECTORY_KEYSTORE, PORTS, cluster_node
 @dataclass(frozen=True)
 class Scenario:
     play: Callable[[Recording], None]
-    # Oldest release that accepts the configuration of the scenario.
-    since: tuple[int, int] = (0, 1)
+    # Whether the previous release rejects the configuration of the scenario.
+    is_new: bool = False
     # Whether the new program continues with the data of a released one, instead of starting empty.
     upgrades: bool = False
 
@@ -29,19 +29,16 @@ class Scenario:
 def all_apis(client: Client) -> None:
     for cases in (cases_kes.keys, cases_kes.lifecycle, cases_kes.policies, cases_kes.monitoring):
         cases(client)
-    if client.server.config.get("transit"):
-        for cases in (cases_transit.system, cases_transit.tokens, cases_transit.keys, cases_transit.encryption, cases_transit.digests):
-            cases(client)
-    if client.server.config.get("aws_kms"):
-        for cases in (cases_aws.encryption, cases_aws.keys, cases_aws.attributes):
-            cases(client)
+    for cases in (cases_transit.system, cases_transit.tokens, cases_transit.keys, cases_transit.encryption, cases_transit.digests):
+        cases(client)
+    for cases in (cases_aws.encryption, cases_aws.keys, cases_aws.attributes):
+        cases(client)
 
 
 def cluster(recording: Recording) -> None:
     client = recording.serve(cluster_node())
     all_apis(client)
-    if client.server.config.get("transit"):
-        cases_transit.restore(client)
+    cases_transit.restore(client)
     client.kes("POST /v1/identity/aws-secrets", {"replace": True, "keep_old_seconds": 3600})
 
 
@@ -98,20 +95,19 @@ SCENARIOS = [
     Scenario(cluster),
     Scenario(directory),
     Scenario(edge),
-    Scenario(edge_without_describe, since=(0, 3)),
-    Scenario(separate_ports, since=(0, 3)),
+    Scenario(edge_without_describe),
+    Scenario(separate_ports),
     Scenario(commands),
-    Scenario(cases_signing.signatures, since=(0, 6)),
-    Scenario(cases_kv.secrets, since=(0, 7)),
+    Scenario(cases_signing.signatures),
+    Scenario(cases_kv.secrets),
     Scenario(cases_kv.unserved),
     Scenario(cases_cluster.members),
-    Scenario(cases_cluster.roles_and_essential_keys, since=(0, 5)),
+    Scenario(cases_cluster.roles_and_essential_keys),
     Scenario(cases_cluster.snapshots),
-    Scenario(cases_cluster.backup, since=(0, 10)),
+    Scenario(cases_cluster.backup),
     Scenario(cases_cluster.migration),
-    Scenario(cases_cluster.key_shares, since=(0, 3)),
-    Scenario(cases_cluster.bootstrap, since=(0, 4)),
+    Scenario(cases_cluster.key_shares),
+    Scenario(cases_cluster.bootstrap),
     Scenario(cases_upgrade.upgraded_cluster, upgrades=True),
     Scenario(cases_upgrade.upgraded_directory, upgrades=True),
-    Scenario(cases_upgrade.changed_admin, since=(0, 3), upgrades=True),
 ]

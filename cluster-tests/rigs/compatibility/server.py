@@ -32,9 +32,7 @@ class Program:
 
     def __init__(self, name: str | None, path: Path) -> None:
         self.path = path
-        version: str = re.findall(r"\d+\.\d+\.\d+", self.output(path.parent, "--version"))[0]
-        self.name = name or version
-        self.release = tuple(map(int, version.split(".")[:2]))
+        self.name: str = name or re.findall(r"\d+\.\d+\.\d+", self.output(path.parent, "--version"))[0]
 
     def output(self, directory: Path, command: str) -> str:
         """Runs a command that needs no server and must succeed."""
@@ -80,10 +78,10 @@ class Server(Process):
             "admin": {"identity": credentials.identities["admin"]},
             "tls": {"key": "server.key", "cert": "server.crt"},
             "policy": {"user": {"allow": ["/v1/key/*"], "identities": [credentials.identities["user"]]}},
+            "transit": {"enabled": True},
+            "aws_kms": {"enabled": True},
+            **settings,
         }
-        if program.release >= (0, 3):
-            self.config |= {"transit": {"enabled": True}, "aws_kms": {"enabled": True}}
-        self.config |= settings
 
     def start(self) -> None:
         (self.directory / "config.yml").write_text(json.dumps(self.config, indent=2))

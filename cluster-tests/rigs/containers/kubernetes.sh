@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Helm chart and the KMS provider on a real Kubernetes of one machine, with the commands of the manual.
 #
-#     cluster-tests/rigs/containers/kubernetes.sh KES RELEASES MINIO MC BAO [SCENARIO...]
+#     cluster-tests/rigs/containers/kubernetes.sh KES PREVIOUS_KES MINIO MC BAO [SCENARIO...]
 #
 # The scenarios are upgrades, released, machines, quorum, scaling, recovery, certificates, login, minio, losses,
 # ways-back and secrets. By default, all run.
@@ -11,7 +11,7 @@ set -euo pipefail
 root=$(realpath "$(dirname "$0")/../../..")
 [ -n "${KES_ISOLATED:-}" ] || exec "$root/scripts/testing/isolate.sh" --caches bash "$0" "$@"
 [ $# -ge 5 ] || { sed -n '2,9s/^# \{0,1\}//p' "$0" >&2 && exit 2; }
-kes=$(realpath -e "$1") releases=$(realpath -e "$2") minio=$(realpath -e "$3") mc=$(realpath -e "$4") bao=$(realpath -e "$5")
+kes=$(realpath -e "$1") previous=$(realpath -e "$2") minio=$(realpath -e "$3") mc=$(realpath -e "$4") bao=$(realpath -e "$5")
 shift 5
 [ $# -gt 0 ] || set -- upgrades released machines quorum scaling recovery certificates login minio losses ways-back secrets
 cd "$root"
@@ -28,7 +28,6 @@ cp "$minio" "$mc" "$RUN/data/bin"
 install "$bao" "$RUN/data/bin/bao"
 
 . cluster-tests/rigs/compatibility/releases.sh
-release=$(commit_of_release 0.7.0)
-install <(xz --decompress --stdout "$releases/$release/kes.xz") "$RUN/data/bin/kes-released"
-git archive --prefix released-chart/ "$release:scripts/helm/keswick" | tar -x -C "$RUN/data"
+install "$previous" "$RUN/data/bin/kes-released"
+git archive --prefix released-chart/ "$previous_commit:scripts/helm/keswick" | tar -x -C "$RUN/data"
 run_in_sandbox cluster-tests/rigs/containers/kubernetes-checks.sh "$@"

@@ -166,10 +166,7 @@ life_cycle() {
     cd ~/new-store
     # The snapshot of another cluster, whose ID sorts last.
     echo other >kes-backup/kes-ffffffffffffffffffffffffffffffff-20200101T000000Z.snapshot
-    # The release's command line lacks KES_API_KEY_FILE, so it keeps the current image.
-    docker tag keswick:production keswick:cli
-    echo 'services: { kes: { image: "keswick:cli" } }' >compose.override.yml
-    printf 'FROM keswick:cli\nCOPY kes-released /usr/bin/kes\n' | docker build -q -t keswick:production -f - /data/bin >/dev/null
+    printf 'FROM keswick:production\nCOPY kes-released /usr/bin/kes\n' | docker build -q -t keswick:production -f - /data/bin >/dev/null
     restore new-machine
     version() { kes cluster status --wait --json | jq -r '.members[0].version'; }
     released=$(version)

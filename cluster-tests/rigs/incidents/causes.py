@@ -31,14 +31,14 @@ class Incident:
     setup: dict[str, str] = field(default_factory=dict)
 
 
-def restart(stage: Stage, program: str, **variables: str) -> None:
+def restart(stage: Stage, **variables: str) -> None:
     stage.kill("node3")
-    stage.start("node3", program, **variables)
+    stage.start("node3", **variables)
 
 
 def wrong_clock(stage: Stage, offset: str) -> None:
     library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-    restart(stage, stage.program, LD_PRELOAD=str(library), FAKETIME=offset, FAKETIME_DONT_FAKE_MONOTONIC="1")
+    restart(stage, LD_PRELOAD=str(library), FAKETIME=offset, FAKETIME_DONT_FAKE_MONOTONIC="1")
 
 
 def full_disk(stage: Stage) -> None:
@@ -110,9 +110,9 @@ INCIDENTS = {
         lambda stage: use_after(stage, "key disable app-2"), ("disabled_key", "kes key enable app-2"), "is disabled",
         ("KesUnusableKeyRequested",)),
     "downgrade": Incident(
-        lambda stage: restart(stage, stage.old_program), ("member_stopped", "kes --version"), "",
+        lambda stage: restart(stage, KES_TEST_LEVEL="5"), ("member_stopped", "kes --version"), "",
         ("KesDown",)),
-    "stuck-upgrade": Incident(lambda _: None, ("feature_level", "node3"), setup={"old_node": "node3"}),
+    "stuck-upgrade": Incident(lambda stage: restart(stage, KES_TEST_LEVEL="7"), ("feature_level", "node1")),
     "slow-follower": Incident(
         slow_follower, ("process_paused", "did not run"), "did not run", ("KesProcessPaused",), NO_QUORUM, 10),
     "server-certificate": Incident(
@@ -124,7 +124,7 @@ INCIDENTS = {
     "flood-many-paths": Incident(flood_before_newcomer, ("denied", "of-newcomer"), "of-newcomer", ("KesRequestsDenied",)),
     "flood-bad-requests": Incident(bad_requests, ("missing_key", "missing-"), "reached its limit", ("KesClientErrors",)),
     "crash-loop": Incident(
-        lambda stage: stage.repeat(15, lambda _: restart(stage, stage.program)), ("crash_loop", "node3"),
+        lambda stage: stage.repeat(15, lambda _: restart(stage)), ("crash_loop", "node3"),
         "without a shutdown", ("KesCrashLooping",)),
     "audit-log-edited": Incident(edit_audit_log, ("audit_changed", "node2"), "modified by", ("KesAuditLogChanged",)),
     "leader-changes": Incident(

@@ -16,6 +16,8 @@ from stage import NODES, Stage
 WATCH_SECONDS_MIN, WATCH_SECONDS_MAX = 100, 400
 DIAGNOSIS_SECONDS_MAX = 2
 CONCURRENT_CLUSTERS = 4
+# Incidents that set KES_TEST_LEVEL, which release builds ignore.
+DEBUG_INCIDENTS = ("downgrade", "stuck-upgrade")
 
 
 def watch_alerts(stage: Stage, expected: tuple[str, ...], began: float) -> dict[str, str]:
@@ -75,7 +77,7 @@ def run(name: str) -> bool:
     report: list[str] = []
     has_passed = True
     try:
-        with Stage(*map(os.path.realpath, sys.argv[1:3])) as stage:
+        with Stage(os.path.realpath(sys.argv[1])) as stage:
             if name == "idle":
                 stay_idle(stage, report)
             else:
@@ -88,8 +90,8 @@ def run(name: str) -> bool:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 3 or set(sys.argv[3:]) - {"idle", *INCIDENTS}:
-        sys.exit(f"usage: cluster-tests/rigs/incidents/run.sh KES OLD_KES [INCIDENT]...\nincidents: idle {' '.join(INCIDENTS)}")
+    if len(sys.argv) < 2 or set(sys.argv[2:]) - {"idle", *INCIDENTS}:
+        sys.exit(f"usage: cluster-tests/rigs/incidents/run.sh KES [INCIDENT]...\nincidents: idle {' '.join(INCIDENTS)}")
     with ThreadPoolExecutor(CONCURRENT_CLUSTERS) as pool:
-        results = list(pool.map(run, sys.argv[3:] or INCIDENTS))
+        results = list(pool.map(run, sys.argv[2:] or [name for name in INCIDENTS if name not in DEBUG_INCIDENTS]))
     sys.exit(0 if all(results) else 1)

@@ -2,9 +2,9 @@
 # Causes incidents in three-node clusters, and checks what `kes cluster diagnose`, the logs and the alerts report.
 # The alert rules have their real durations, so all incidents take about 15 minutes. Needs Prometheus and libfaketime.
 #
-#     cluster-tests/rigs/incidents/run.sh KES OLD_KES [INCIDENT]...
+#     cluster-tests/rigs/incidents/run.sh KES [INCIDENT]...
 #
-# OLD_KES is a release with a lower feature level. The incident `idle` runs only if it is named, and takes an hour.
+# Three incidents run only if they are named: `idle` takes an hour, and `downgrade` and `stuck-upgrade` need a debug build.
 set -euo pipefail
 here=$(dirname "$0")
 [ -n "${KES_ISOLATED:-}" ] || exec "$here/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"

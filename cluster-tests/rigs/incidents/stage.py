@@ -24,10 +24,10 @@ RULES = Path(__file__).resolve().parents[3] / "scripts/prometheus/alerts.yml"
 class Stage(contextlib.ExitStack):
     """Owns the files, mounts, processes and threads of one incident, and releases them at the end of a `with` block."""
 
-    def __init__(self, program: str, old_program: str) -> None:
+    def __init__(self, program: str) -> None:
         super().__init__()
         assert os.environ.get("KES_ISOLATED"), "run cluster-tests/rigs/incidents/run.sh"
-        self.program, self.old_program = program, old_program
+        self.program = program
         self.home = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.ports = {name: next(PORTS) for name in (*NODES, "prometheus")}
         self.members = {name: f"127.0.0.1:{next(PORTS)}" for name in NODES}
@@ -36,7 +36,7 @@ class Stage(contextlib.ExitStack):
         self.is_over = threading.Event()
         self.identities: dict[str, str] = {}
 
-    def set_up(self, auth: str = "off", old_node: str = "") -> None:
+    def set_up(self, auth: str = "off") -> None:
         lifetimes = {"expired": "1s", "tomorrow": "24h"}
         for name in ("server", "admin", "app", "monitor", "stranger", "newcomer", *lifetimes):
             files = ("--key", f"{name}.key", "--cert", f"{name}.crt")
@@ -48,7 +48,7 @@ class Stage(contextlib.ExitStack):
             self.configure(node, auth)
         self.callback(self.stop_all)
         for node in NODES:
-            self.start(node, self.old_program if node == old_node else self.program)
+            self.start(node)
         wait_for("the start", lambda: all(self.call("admin", node, "GET", "/v1/ready") == 200 for node in NODES))
         self.kes("key", "create", "app-1", "app-2")
         self.start_prometheus()
@@ -105,8 +105,8 @@ class Stage(contextlib.ExitStack):
         firing = (alert for alert in self.prometheus("alerts")["alerts"] if alert["state"] == "firing")
         return {alert["labels"]["alertname"]: alert["annotations"]["summary"] for alert in firing}
 
-    def start(self, node: str, program: str, **variables: str) -> None:
-        self.processes[node].start_server(program, f"{node}.yml", **variables)
+    def start(self, node: str, **variables: str) -> None:
+        self.processes[node].start_server(self.program, f"{node}.yml", **variables)
 
     def kill(self, name: str) -> None:
         self.processes[name].kill()

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Tests that a real object store keeps its credentials and fails no request when certificates are renewed, a node is added
 # and all nodes restart. The credentials must also survive a repeated grant, and a restore after the loss of all nodes.
-# OLD_KES is a release whose `kes init` creates no certificate authority. If given, it creates the cluster and the grant.
-# Usage: cluster-tests/rigs/object-store/certificates.sh KES MINIO MC [OLD_KES]
+# DIRECTORIES is the directories.tar.xz of a release without a certificate authority. If given, it has the cluster and the grant.
+# Usage: cluster-tests/rigs/object-store/certificates.sh KES MINIO MC [DIRECTORIES]
 set -euo pipefail
 [ $# = 3 ] || [ $# = 4 ] || { sed -n 's/^# Usage/Usage/p' "$0" >&2 && exit 2; }
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"
-kes=$(realpath "$1") minio=$(realpath "$2") mc=$(realpath "$3") old_kes=${4:+$(realpath "$4")}
+kes=$(realpath "$1") minio=$(realpath "$2") mc=$(realpath "$3") directories=${4:+$(realpath "$4")}
 cd "$(dirname "$0")/../../.."
 load=$PWD/cluster-tests/rigs/object-store/load.py
 . cluster-tests/rigs/common/local-nodes.sh
@@ -60,7 +60,6 @@ stop_load() {
 }
 
 create_cluster() {
-    local kes=${old_kes:-$kes}
     client "$kes" init --nodes 3 >/dev/null
     start_nodes 1 2 3
     admin cluster save-id kes-cluster >/dev/null
@@ -84,7 +83,12 @@ restart_nodes() { # N...
 record_client_files() { sha256sum minio-access/* kes-cluster/{servers.crt,admin.apikey} >client-files; }
 
 step "three nodes and the object store start"
-create_cluster
+if [ -n "$directories" ]; then
+    unpack_directories "$directories"
+    start_nodes 1 2 3
+else
+    create_cluster
+fi
 sha256sum minio-access/apikey >api-key
 start_store
 mc mb store/bucket
@@ -92,11 +96,10 @@ mc anonymous set public store/bucket # so that load.py doesn't have to sign requ
 mc pipe store/bucket/0 <<<initial >/dev/null
 write_and_read first
 
-if [ -n "$old_kes" ]; then
-    step "the nodes are upgraded, and the object store gets the new authority"
-    [ ! -e kes-cluster/authority.key ] || fail "OLD_KES has created an authority"
-    start_load "upgrade of two nodes"
-    restart_nodes 1 2 3
+if [ -n "$directories" ]; then
+    step "the object store gets the new authority"
+    [ ! -e kes-cluster/authority.key ] || fail "$directories has an authority"
+    start_load "a new authority"
     admin cert renew
     admin access grant minio
     stop_load
@@ -106,7 +109,7 @@ fi
 step "certificates are renewed, a node is added, and each node restarts"
 record_client_files
 start_load "renewal, new node, and restarts of two nodes"
-renew ${old_kes:+--switch}
+renew ${directories:+--switch}
 admin cluster add --files-only node4 >/dev/null
 start_node 4
 admin cluster add node4 >/dev/null

@@ -28,7 +28,8 @@ LINK = Path(__file__).resolve().with_name("link.py")
 COUNT = 2000
 BUCKET_COUNT = 150
 MANY_KEYS = 200_000
-CPU_RATIO_MAX = 1 / 3
+# Limit of a command's CPU time, relative to the previous release.
+CPU_RATIO_MAX = 1.25
 DISTANT_SECONDS_MAX = 4
 MEBIBYTES_MAX = 200
 # Requests a second, and the time for which OpenBao blocks all requests after it has rejected one.
@@ -106,9 +107,6 @@ def distance() -> None:
         own, released = measure("kes", command), measure("released", command)
         print(f"{command}: {own.seconds:.1f} s, and the release {released.seconds:.1f} s", flush=True)
 
-        # From far away, the release's diagnosis silently leaves out the default keys, because their check times out.
-        if command == "diagnose":
-            released = run(f"released {command}")
         own_text, released_text = (re.sub(r"\w+ ago", "a while ago", result.output) for result in (own, released))
         assert (own.code, own_text) == (released.code, released_text), (own_text[-2000:], released_text[-2000:])
         assert own.seconds <= DISTANT_SECONDS_MAX

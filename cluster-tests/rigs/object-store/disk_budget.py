@@ -24,7 +24,8 @@ from store import Load, Sidecar, Store
 MANUAL = Path(__file__).absolute().parents[3] / "src/docs/repair/recovery.md"
 KEYS = 200_000
 BYTES_PER_KEY_MAX = 1500
-START_RATIO_MAX = 2 / 3
+# Limit of a start's CPU time, relative to the previous release.
+START_RATIO_MAX = 1.25
 SECONDS_MAX = 600
 
 
@@ -148,10 +149,6 @@ def stop_changes(cluster: Cluster) -> None:
         wait_for("a refusal", lambda: "nearly full" in attempt(f"timeout 5 kes key create {at_leader} probe").stderr)
         assert "nearly full" in attempt(f"kes key rm --yes {at_leader} late").stderr
 
-    if 2 * len(current(cluster)) < len(cluster.machines):
-        assert_refused(leader, "kes access revoke late")
-        print("50 MiB: most members run an older release, so revocations are refused")
-        return
     shell(f"kes access revoke policy {at_leader}")
 
     leave_free(leader, 50)

@@ -19,6 +19,10 @@ from store import AT_SIDECAR, GRANT, Load, Store, request
 
 CERTIFICATES = "operate/certificates.md"
 ADDRESSES = "10.77.0.1,10.77.0.2,10.77.0.3"
+# Directories of the last release whose authorities and sidecars have Ed25519 keys.
+ED25519_DIRECTORIES = Path(__file__).resolve().parents[1] / "compatibility/releases/0.8.0/directories.tar.xz"
+UNPACK = f"""mkdir stored; tar -x --no-same-owner -f {ED25519_DIRECTORIES} -C stored; mv stored/hosts-cluster kes-cluster
+    openssl x509 -checkend 86400 -in kes-cluster/node1/server.crt || {{ echo '{ED25519_DIRECTORIES} has expired' >&2; exit 1; }}"""
 
 # Each host has its own /etc and /var. As with the real ssh, a shell runs the arguments.
 COMMANDS = {
@@ -62,18 +66,20 @@ class Host(Machine):
 
 
 class Site(Cluster):
-    """Three hosts, and a MinIO whose sidecar has its own copy of `minio-access`. The admin's first commands use `program`."""
+    """Three hosts, and a MinIO whose sidecar has its own copy of `minio-access`."""
 
-    def __init__(self, program: str = "kes") -> None:
+    def __init__(self, *, has_ed25519: bool = False) -> None:
         for name, script in COMMANDS.items():
             Path("bin", name).write_text(f"#!/bin/bash\n{script}\n")
             Path("bin", name).chmod(0o755)
         self.hosts = [Host(number) for number in (1, 2, 3)]
-        super().__init__(f"{program} init --audit --hosts {ADDRESSES}", machines=[*self.hosts])
+        super().__init__(UNPACK if has_ed25519 else f"kes init --audit --hosts {ADDRESSES}", machines=[*self.hosts])
 
         self.access = Path("hosts/minio1.example.org/etc/kes-access/minio").absolute()
         shell(f"""kes cluster save-id; mkdir -p {self.access} hosts/minio1.example.org/var
-            {GRANT.replace("kes", program, 1)} --sidecar --service-dir {self.access}""")
+            {GRANT} --sidecar --service-dir {self.access}""")
+        if has_ed25519:
+            shell("cp stored/minio-access/sidecar.key stored/minio-access/sidecar.crt minio-access")
         self.deploy()
         self.install_access()
         self.sidecar = Service("sidecar")
@@ -154,7 +160,7 @@ class Site(Cluster):
 
 def move() -> None:
     """The directory of a release is renewed without a change at clients, and then moves to P-256."""
-    site = Site("released-kes")
+    site = Site(has_ed25519=True)
     with site.under_load():
         shell(commands(CERTIFICATES, "Renew certificates", 1))
         site.deploy()
@@ -235,7 +241,7 @@ def authority() -> None:
 
 
 def sidecar() -> None:
-    site = Site("released-kes")
+    site = Site(has_ed25519=True)
     shell(f"cd minio-access; {years_ago(11)} kes identity new --force --key sidecar.key --cert sidecar.crt --ip 127.0.0.1 --expiry 3650d")
     site.install_access()
     site.restart_sidecar()
@@ -369,12 +375,12 @@ EVENTS = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    for program in ("kes", "minio", "mc", "released_kes"):
+    for program in ("kes", "minio", "mc"):
         parser.add_argument(program)
     parser.add_argument("event", choices=EVENTS)
     options = parser.parse_args()
 
-    with workspace(kes=options.kes, minio=options.minio, mc=options.mc, **{"released-kes": options.released_kes}):
+    with workspace(kes=options.kes, minio=options.minio, mc=options.mc):
         EVENTS[options.event]()
     print(f"{options.event}: passed")
 

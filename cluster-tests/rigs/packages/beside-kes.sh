@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Checks that the packages, the archive and the playbooks leave MinIO KES alone, on hosts with the real systemd. Needs root.
 #
-#     cluster-tests/rigs/packages/beside-kes.sh KES RELEASED-KES.xz [JOB]...
+#     cluster-tests/rigs/packages/beside-kes.sh KES PREVIOUS-KES [JOB]...
 #
-# All paths are absolute. Without a JOB, all of them run. RELEASED-KES is release 0.8.0, whose packages overwrite the unit of MinIO KES.
+# All paths are absolute. Without a JOB, all of them run. PREVIOUS-KES is the program of the previous release.
 # In /usr/local/bin, it also stands in for MinIO KES.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
@@ -16,12 +16,14 @@ chosen=("${@:3}")
 [ $# -gt 2 ] || chosen=(empty_host beside other_units own_service overwritten_unit foreign_program replacement archive playbooks)
 
 ln -s "$1" bin/kes
-xz --decompress --stdout "$2" >released-kes
-chmod +x released-kes
-mkdir released packages
-git -C "$root" archive "$(commit_of_release 0.8.0)" scripts | tar -x -C released
+cp "$2" released-kes
+mkdir released unit-owner packages
+git -C "$root" archive "$previous_commit" scripts | tar -x -C released
+# The packages of 0.8.0 own the path of MinIO KES's unit. Their scripts matter here, and not their program.
+git -C "$root" archive "$(commit_of_release 0.8.0)" scripts | tar -x -C unit-owner
 for format in deb rpm; do
-    pack "$work/released-kes" "packages/released.$format" 0.8.0 "$work/released"
+    pack "$2" "packages/released.$format" "$previous_version" "$work/released"
+    pack "$2" "packages/unit-owner.$format" 0.8.0 "$work/unit-owner"
     pack "$1" "packages/first.$format" 100.0.0
     pack "$1" "packages/next.$format" 101.0.0
 done
@@ -247,9 +249,9 @@ own_service() {
     cmp own.service "$disk/lib/systemd/system/kes.service"
 }
 
-# The released package has overwritten the unit, and the operator has restored it.
+# The package of 0.8.0 has overwritten the unit, and the operator has restored it.
 overwritten_unit() {
-    install_package released
+    install_package unit-owner
     start_foreign /lib/systemd/system
     keeps_foreign_throughout
 }

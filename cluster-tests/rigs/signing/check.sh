@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Runs the examples of use/signing.md on three nodes, and every type of key with hvac and boto3. The clients have no route to
-# another machine, so cosign would fail if it needed a transparency log. RELEASE is the kes.xz of a release without signing keys.
+# another machine, so cosign would fail if it needed a transparency log.
 #
-#     cluster-tests/rigs/signing/check.sh KES OPENBAO [RELEASE]
+#     cluster-tests/rigs/signing/check.sh KES OPENBAO
 set -euo pipefail
-kes=$(realpath "${1:?name the program}") bao=$(realpath "${2:?name the program of OpenBao}") release=${3:+$(realpath "$3")}
+kes=$(realpath "${1:?name the program}") bao=$(realpath "${2:?name the program of OpenBao}")
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/signing/install.sh
-[ -n "${KES_ISOLATED:-}" ] || exec scripts/testing/isolate.sh --loopback --caches cluster-tests/rigs/signing/check.sh "$kes" "$bao" "$release"
+[ -n "${KES_ISOLATED:-}" ] || exec scripts/testing/isolate.sh --loopback --caches cluster-tests/rigs/signing/check.sh "$kes" "$bao"
 PATH=$PATH:/usr/sbin:/sbin
 routes=$(ip -4 route && ip -6 route show default)
 [ -z "$routes" ] || { echo "$0 must run in scripts/testing/isolate.sh --loopback" >&2 && exit 1; }
@@ -65,18 +65,3 @@ for index in 0 1; do
     rejects 'verif' cosign verify-blob --insecure-ignore-tlog --key "${keys[index]}" --bundle release.bundle release.pub
     rm release.bundle
 done
-
-[ -n "$release" ] || exit 0
-step "a release without signing keys"
-xz --decompress --stdout "$release" >released
-chmod +x released
-kes cluster snapshot save snapshot
-stop_cluster
-mv nodes former
-mkdir nodes
-cp former/{root.key,server.key,server.crt} nodes/
-kes=$work/released start_cluster
-rejects 'unsupported snapshot version 6' ./released cluster snapshot restore snapshot
-rejects 'unsupported snapshot version 6' ./released cluster snapshot merge snapshot
-rejects 'old' kes key create --type ed25519 new
-rejects 'does not exist' kes key info new
