@@ -130,7 +130,7 @@ impl<'a> Page<'a> {
                 .iter()
                 .map(|(role, body)| format!("// {role}\n{body:#}\n"))
                 .collect::<String>();
-            self.add(format!("```json\n{lines}```"));
+            self.add(format!("```jsonc\n{lines}```"));
         }
 
         let errors = entries(&operation["responses"])

@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 2349293893 40270
+# Chart: 1482339491 40270
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -10,7 +10,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 spec:
   podSelector:
     matchLabels:
@@ -38,7 +38,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 spec:
   maxUnavailable: 1
   # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. A drain must still be able
@@ -61,7 +61,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 data:
   config.yml: |
     address: :7373
@@ -98,7 +98,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 spec:
   selector:
     app.kubernetes.io/name: keswick
@@ -118,7 +118,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
     app.kubernetes.io/component: node
 spec:
   clusterIP: None
@@ -146,7 +146,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
 spec:
   replicas: 1
   # A second ready pod would let the disruption budget allow two evictions.
@@ -162,7 +162,7 @@ spec:
       labels:
         app.kubernetes.io/name: keswick
         app.kubernetes.io/instance: keswick
-        app.kubernetes.io/version: "0.10.0"
+        app.kubernetes.io/version: "0.11.0"
         app.kubernetes.io/component: quorum
     spec:
       automountServiceAccountToken: false
@@ -177,7 +177,7 @@ spec:
       terminationGracePeriodSeconds: 1
       containers:
         - name: keswick-0
-          image: "keswick:0.10.0"
+          image: "keswick:0.11.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -201,7 +201,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 2
         - name: keswick-1
-          image: "keswick:0.10.0"
+          image: "keswick:0.11.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -225,7 +225,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 2
         - name: keswick-2
-          image: "keswick:0.10.0"
+          image: "keswick:0.11.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -257,9 +257,9 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/version: "0.11.0"
   annotations:
-    checksum/template: 90a4d19d24ff0937399bdd93a28156ebc9232557be6e3d89396960cbd35ceac1
+    checksum/template: fc557d7e7d78371ab6fd7196a588d5efa0df171c1cbf484bb7b9e83b7e9952e2
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -281,7 +281,7 @@ spec:
       labels:
         app.kubernetes.io/name: keswick
         app.kubernetes.io/instance: keswick
-        app.kubernetes.io/version: "0.10.0"
+        app.kubernetes.io/version: "0.11.0"
         app.kubernetes.io/component: node
       annotations:
         # Most settings can be applied by a restart only: there is nobody to send a signal.
@@ -318,7 +318,7 @@ spec:
       initContainers:
         # A node that was removed, and is wanted again, cannot join with the data on its old volume.
         - name: reset
-          image: "keswick:0.10.0"
+          image: "keswick:0.11.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -355,7 +355,7 @@ spec:
               readOnly: true
       containers:
         - name: kes
-          image: "keswick:0.10.0"
+          image: "keswick:0.11.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

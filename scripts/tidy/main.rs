@@ -3,6 +3,7 @@
 
 #![expect(clippy::expect_used, reason = "all of this is test code")]
 
+mod code_blocks;
 mod isolation;
 mod links;
 mod profiles;
@@ -32,6 +33,16 @@ fn files_with(extensions: &[&str], folder: &Path, found: &mut Vec<PathBuf>) {
             found.push(path);
         }
     }
+}
+
+/// Returns the manual and all other Markdown files.
+fn pages() -> Vec<PathBuf> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut pages = vec![root.join("README.md")];
+    for folder in [".github", "src", "scripts", "cluster-tests"] {
+        files_with(&["md"], &root.join(folder), &mut pages);
+    }
+    pages
 }
 
 /// Returns the scripts for maintainers and those of the test rigs that have one of `extensions`.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use regex_lite::Regex;
 
-use super::files_with;
+use super::{files_with, pages};
 
 /// Patterns for a command without its quoted text, each with its problem.
 const UNQUOTED: &[(&str, &str)] = &[
@@ -77,13 +77,7 @@ fn problems(page: &str) -> Vec<String> {
 
 #[test]
 fn documented_commands_can_be_pasted_into_zsh() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut pages = vec![root.join("README.md")];
-    for folder in [".github", "src", "scripts", "cluster-tests"] {
-        files_with(&["md"], &root.join(folder), &mut pages);
-    }
-
-    for path in pages {
+    for path in pages() {
         let found = problems(&std::fs::read_to_string(&path).expect("a page"));
         assert!(found.is_empty(), "{}: {found:#?}", path.display());
     }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Saves the directories that `kes init`, `kes access grant` and `kes backup` of a release write, or checks that KES can use them.
-# releases/README.md describes the content of ARCHIVE.
+# The README in releases/ describes the content of ARCHIVE.
 # Usage: cluster-tests/rigs/compatibility/directories.sh make|check KES ARCHIVE
 set -euo pipefail
 [[ $# = 3 && $1 = @(make|check) ]] || { sed -n 's/^# Usage/Usage/p' "$0" >&2 && exit 2; }
