@@ -1,6 +1,7 @@
 //! Tests that a client's identity depends only on the key of its first certificate, which the handshake proves.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rcgen::{
@@ -15,7 +16,7 @@ use crate::harness::clients::certs::{
 };
 use crate::harness::http::{ClientSettings, ConnectionEnd, Request};
 use crate::harness::server::{Server, TestDirectory, output_within, recorded_config};
-use crate::harness::wait::WAIT_TIMEOUT;
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 const SELF: &str = "/v1/identity/self/describe";
 
@@ -321,6 +322,61 @@ async fn forwarded_certificates_are_verified_although_a_route_is_open() {
             .expect("an answer");
         assert_eq!(answer.status, status, "{}", answer.text());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_connection_is_refused_once_its_certificate_has_expired() {
+    let run = TestDirectory::new();
+    let key = key_of_api_key(&api_key("admin"));
+    let config = recorded_config("http-auth.yml")
+        .replace("  auth: on\n", "  auth: on\n  ca: {RUN}/ca.pem\n");
+    let authority = KeyPair::generate().expect("a key");
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    run.write(
+        "ca.pem",
+        params.self_signed(&authority).expect("a CA").pem(),
+    );
+    let issuer = rcgen::Issuer::new(params, authority);
+    let server = Server::with_config(&run, "server.yml", &config);
+
+    // On a busy machine, the certificate can expire before its first request.
+    let status = Request::new("GET", "/v1/status");
+    let wait = Wait::up_to(WAIT_TIMEOUT);
+    let mut connection = loop {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.not_after = (SystemTime::now() + Duration::from_secs(3)).into();
+        let chain = vec![
+            params
+                .signed_by(&key, &issuer)
+                .expect("a certificate")
+                .into(),
+        ];
+        let client = ClientSettings::with(server.port, Credentials::new(&key, chain));
+
+        if let Ok(mut connection) = client.connect().await
+            && connection
+                .exchange(&status)
+                .await
+                .is_ok_and(|response| response.status == 200)
+        {
+            break connection;
+        }
+        wait.retry("the certificate is not accepted").await;
+    };
+
+    let refusal = loop {
+        let response = connection
+            .exchange(&status)
+            .await
+            .expect("an open connection");
+        if response.status != 200 {
+            break response.text();
+        }
+        wait.retry("the expired certificate is accepted").await;
+    };
+    assert!(refusal.contains("no longer trusted"), "{refusal}");
 }
 
 /// `openssl x509 -req` creates X.509 version 1 certificates by default.

@@ -4,28 +4,40 @@ use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
 
 use keswick_access::{AuthenticationError, Peer};
+use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_crypto::tls::certificate::{identity_of, is_ca};
+use keswick_crypto::tls::expiry::next_expiry;
 use rustls::pki_types::CertificateDer;
 
 use super::tls::TlsState;
 
-/// The certificates that a client has presented. They are verified again after a reload, which may
-/// have removed their CA or turned verification on.
+/// The certificates that a client has presented. They are verified again when one of them expires,
+/// and after a reload, which may have removed their CA or turned verification on.
 #[derive(Default)]
 pub(super) struct ClientChain {
     certificates: Vec<CertificateDer<'static>>,
     /// Generation of the TLS settings that have last accepted the certificates.
     accepted_in: Cell<u64>,
+    /// Unix time after which the certificates must be verified again. `None` if they are not
+    /// verified.
+    accepted_until: Cell<Option<i64>>,
 }
 
 impl ClientChain {
-    /// Stores the `certificates` that a handshake with the settings `tls` has accepted.
-    pub(super) fn new(certificates: &[CertificateDer<'static>], tls: &TlsState) -> Self {
-        Self {
+    /// Stores the `certificates` that a handshake with the settings `tls` has accepted. The
+    /// handshake `began` at that time.
+    pub(super) fn new(
+        certificates: &[CertificateDer<'static>],
+        tls: &TlsState,
+        began: Timestamp,
+    ) -> Self {
+        let chain = Self {
             certificates: certificates.to_vec(),
-            accepted_in: Cell::new(tls.generation),
-        }
+            ..Self::default()
+        };
+        chain.record_acceptance(tls, began);
+        chain
     }
 
     pub(super) fn certificates(&self) -> &[CertificateDer<'static>] {
@@ -40,18 +52,32 @@ impl ClientChain {
     /// Returns whether `tls` accepts the certificates. It always accepts an empty chain, which
     /// gives the client no rights anyway.
     ///
-    /// Hot path: one comparison, unless the settings were reloaded.
+    /// Hot path: two comparisons, and the clock is read only if certificates are verified.
     pub(super) fn is_trusted_by(&self, tls: &TlsState) -> bool {
-        if self.accepted_in.get() == tls.generation {
+        let is_ahead = |time| Timestamp::now().seconds <= time;
+        if self.accepted_in.get() == tls.generation
+            && self.accepted_until.get().is_none_or(is_ahead)
+        {
             return true;
         }
 
-        if !tls.accepts(&self.certificates) {
-            return false;
+        let began = Timestamp::now();
+        let is_accepted = tls.accepts(&self.certificates);
+        if is_accepted {
+            self.record_acceptance(tls, began);
         }
+        is_accepted
+    }
 
+    /// Records that `tls` has accepted the certificates, in a verification that `began` at that
+    /// time.
+    fn record_acceptance(&self, tls: &TlsState, began: Timestamp) {
         self.accepted_in.set(tls.generation);
-        true
+        self.accepted_until.set(if tls.verifies_clients() {
+            next_expiry(&self.certificates, began.seconds)
+        } else {
+            None
+        });
     }
 }
 

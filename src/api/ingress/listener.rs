@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use actix_server::Server;
 use actix_service::{Service, ServiceFactory};
+use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
 use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
@@ -225,6 +226,7 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     let serves_kes_api = shared.handler.port.kes;
     let is_open_port = !serves_kes_api;
     let config = tls.config(is_open_port);
+    let began = Timestamp::now();
     let Some(stream) = handshake(config, stream, address, api).await else {
         return;
     };
@@ -232,7 +234,7 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
     let is_http1 = session.alpn_protocol() != Some(b"h2");
-    let chain = ClientChain::new(certificates, &tls);
+    let chain = ClientChain::new(certificates, &tls, began);
     let peer = peer(address, certificates);
 
     if !tls.verifies_clients()

@@ -137,6 +137,16 @@ impl Expiry {
     }
 }
 
+/// Returns the Unix time at which the next certificate of `chain` expires, from `now` on. Returns
+/// `None` if all have expired.
+pub fn next_expiry(chain: &[CertificateDer<'_>], now: i64) -> Option<i64> {
+    parse_all(chain)
+        .iter()
+        .map(not_after)
+        .filter(|expiry| *expiry >= now)
+        .min()
+}
+
 fn not_after(certificate: &X509Certificate<'_>) -> i64 {
     certificate.validity().not_after.timestamp()
 }
