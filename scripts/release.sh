@@ -38,7 +38,7 @@ export SOURCE_DATE_EPOCH LC_ALL=C TZ=UTC
 umask 022
 
 # Unset variables from the caller's environment that would affect the build.
-unset KES_COMMIT CFLAGS CXXFLAGS "${!AWS_LC_@}" "${!CARGO_PROFILE_@}" "${!CARGO_BUILD_@}" "${!RUSTC_@}"
+unset KES_COMMIT {,HOST_,TARGET_}CFLAGS CXXFLAGS "${!AWS_LC_@}" "${!CARGO_PROFILE_@}" "${!CARGO_BUILD_@}" "${!RUSTC_@}"
 cargo_home=$(realpath "${CARGO_HOME:-$HOME/.cargo}")
 RUSTFLAGS="--remap-path-prefix=$PWD=/keswick --remap-path-prefix=$target=/target --remap-path-prefix=$cargo_home=/cargo"
 CFLAGS="-ffile-prefix-map=$PWD=/keswick -ffile-prefix-map=$target=/target -ffile-prefix-map=$cargo_home=/cargo"

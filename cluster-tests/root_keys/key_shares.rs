@@ -11,12 +11,14 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use crate::harness::clients::certs::api_key;
+use crate::harness::clients::certs::decode_base64;
 use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, use_key};
 use crate::harness::clients::requests::{request_with_retries, send_ok};
 use crate::harness::cluster::root_keys::rotate_root_key;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::inspection::files::{contains_bytes, files_below};
+use crate::harness::inspection::memory::count_in_memory;
 use crate::harness::inspection::stored_secrets::has_root_key;
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::server::single_node::generate_root_key;
@@ -298,6 +300,39 @@ async fn shares_can_be_submitted_to_different_nodes() {
             .iter()
             .find(|(_, content)| contains_bytes(content, raw.as_bytes()));
         assert!(told.is_none(), "{told:?} has a share");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to read the memory of a server"]
+async fn no_copy_of_a_spent_share_stays_in_memory() {
+    let mut cluster = Cluster::start(1).await;
+    let dials = cluster.dials();
+    let (people, shares) = share_root_key(&mut cluster);
+    // The value of a share follows the ID of the root key and the share's number.
+    let value = |share: &String| {
+        let text = share.trim().trim_start_matches("kes:share:v1:");
+        decode_base64(&text.replace('-', "+").replace('_', "/"))[9..41].to_vec()
+    };
+    let values = shares[..3].iter().map(value).collect::<Vec<_>>();
+
+    cluster.nodes[0].kill();
+    let start = start_in_background(cluster);
+    until_sealed(&dials[0]).await;
+    for share in &shares[..3] {
+        unseal(&people, &dials, share).expect("a share");
+    }
+    let mut cluster = start.await.expect("a cluster");
+    let pid = cluster.nodes[0].server().pid();
+    assert_ne!(
+        count_in_memory(pid, &values),
+        0,
+        "the search finds no share in use"
+    );
+
+    let wait = Wait::up_to(3 * WAIT_TIMEOUT).every(Duration::from_secs(2));
+    while let left @ 1.. = count_in_memory(pid, &values) {
+        wait.retry(format!("{left} shares are in memory")).await;
     }
 }
 

@@ -9,6 +9,8 @@ mod certificate_renewal;
 mod identity;
 mod key_users;
 mod lock_outs;
+mod memory;
 mod policies;
+mod randomness;
 mod syslog;
 mod unknown_results;

@@ -58,6 +58,8 @@ use keswick_node::harden;
 
 use args::{Cli, Command};
 use failure::Failure;
+use key::args::KeyCommand;
+use kv::args::KvCommand;
 use terminal::output::Output;
 use terminal::progress::with_progress;
 
@@ -121,11 +123,32 @@ fn unix_only_feature(command: &Command) -> Option<&'static str> {
     }
 }
 
+/// Returns whether `command` has root keys, key shares or the values of stored keys in its memory.
+fn handles_stored_keys(command: &Command) -> bool {
+    match command {
+        Command::Init(_)
+        | Command::Migrate(_)
+        | Command::Key {
+            command: KeyCommand::Import(_) | KeyCommand::ImportVault(_),
+        }
+        | Command::Kv {
+            command: KvCommand::ImportVault(_),
+        } => true,
+        Command::Cluster { command } => cluster::handles_root_keys(command),
+        _ => false,
+    }
+}
+
 /// Runs any command other than `kes server` and `kes sidecar`.
 fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
     // Disable core dumps and tracing, and lock the memory (`true`): most commands handle API keys,
     // root keys or plaintexts, and some handle every key.
-    harden(true);
+    let protections = harden(true);
+    if cli.command.as_ref().is_some_and(handles_stored_keys)
+        && let Some(warning) = protections.warning()
+    {
+        terminal::output::print_labeled_error("WARNING:", &warning);
+    }
 
     match &cli.command {
         _ if cli.version => version::run(false),

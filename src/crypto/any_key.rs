@@ -9,10 +9,6 @@ use crate::signing::{SigningKeyVersion, VersionedSigningKey};
 use crate::versioned_key::VersionedKey;
 
 /// A key with all its versions.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "most keys are of the larger variant"
-)]
 pub enum AnyKey {
     /// A symmetric key, which encrypts and computes HMACs.
     Encryption(VersionedKey),
@@ -21,10 +17,6 @@ pub enum AnyKey {
 }
 
 /// One version of a key.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "most keys are of the larger variant"
-)]
 pub enum AnyVersion {
     /// A version of an encryption key.
     Encryption(KeyVersion),

@@ -72,7 +72,7 @@ impl ApiKey {
     ///
     /// [`RandomError`] if the system's random number generator fails.
     pub fn generate() -> Result<Self, RandomError> {
-        Ok(Self::from_seed(Key256::new(random::array()?)))
+        Ok(Self::from_seed(random::key()?))
     }
 
     /// Creates an API key from an Ed25519 seed (RFC 8032).

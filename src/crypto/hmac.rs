@@ -1,8 +1,10 @@
 //! HMAC-SHA-256 with a key from the keystore.
 
+use std::sync::Arc;
+
 use hmac::digest::FixedOutput;
 use hmac::{Hmac, KeyInit, Mac};
-use keswick_base::secret::Key256;
+use keswick_base::secret::{Key256, with_wiped_stack};
 use sha2::Sha256;
 use zeroize::{Zeroize, Zeroizing};
 
@@ -36,34 +38,35 @@ impl HmacKey {
 }
 
 /// Computes the HMAC-SHA-256 of `message` with a key of any length.
-pub fn sum_with(key: &[u8], message: &[u8]) -> Key256 {
+pub fn sum_with(key: &[u8], message: &[u8]) -> Zeroizing<[u8; 32]> {
     #[expect(clippy::expect_used, reason = "a key of HMAC may have any length")]
     let mut hmac = Hmac::<Sha256>::new_from_slice(key).expect("a key");
     hmac.update(message);
 
     let mut output = hmac.finalize_fixed();
-    let sum = Key256::new(output.0);
+    let sum = Zeroizing::new(output.0);
     output.as_mut_slice().zeroize();
     sum
 }
 
-/// State of HMAC-SHA-256 after processing the key. Wiped on drop.
+/// State of HMAC-SHA-256 after processing the key. It is as secret as the key, so it is on the heap
+/// like a [`Key256`], and wiped on drop. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct KeyedState(Hmac<Sha256>);
+pub(crate) struct KeyedState(Arc<Hmac<Sha256>>);
 
 impl KeyedState {
     pub(crate) fn new(key: &Key256) -> Self {
-        // Zero-pad the key to the 64-byte block size, as HMAC would, in order to use the infallible
-        // constructor.
-        let mut block = Zeroizing::new([0; 64]);
-        for (padded, byte) in block.iter_mut().zip(key.iter()) {
-            *padded = *byte;
-        }
-        Self(Hmac::new((&*block).into()))
+        with_wiped_stack(|| {
+            // Zero-pad the key to the 64-byte block size, as HMAC would, in order to use the
+            // infallible constructor.
+            let mut block = [0; 64];
+            block[..key.len()].copy_from_slice(key.as_slice());
+            Self(Arc::new(Hmac::new((&block).into())))
+        })
     }
 
     pub(crate) fn sum(&self, message: &[u8]) -> Zeroizing<[u8; 32]> {
-        let mut hmac = self.0.clone();
+        let mut hmac = Hmac::clone(&self.0);
         hmac.update(message);
 
         let mut output = hmac.finalize_fixed();

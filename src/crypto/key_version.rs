@@ -8,6 +8,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::secret::{Key256, SecretBytes};
 use keswick_base::text::base64::{self, IllegalBase64};
 use prost::Message;
+use prost::bytes::Bytes;
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::cipher::{Cipher, SecretKey};
@@ -53,7 +54,8 @@ pub(crate) const SIGNING_KEY: u32 = 4;
 impl stored::KeyVersion {
     pub(crate) fn from_base64(text: &[u8]) -> Result<Self, DecodeError> {
         let decoded = Zeroizing::new(base64::decode(text)?);
-        Self::decode(decoded.as_slice()).map_err(DecodeError::Protobuf)
+        // From a slice, prost would copy each field into a temporary buffer that is never wiped.
+        Self::decode(Bytes::from_owner(decoded)).map_err(DecodeError::Protobuf)
     }
 
     pub(crate) fn to_base64(&self) -> SecretBytes {
@@ -159,7 +161,7 @@ impl KeyVersion {
         created_at: Timestamp,
         created_by: &str,
     ) -> Result<Self, RandomError> {
-        let key = Key256::new(random::array()?);
+        let key = random::key()?;
         Self::import(cipher, key, created_at, created_by)
     }
 
@@ -198,7 +200,7 @@ impl KeyVersion {
     ) -> Result<Self, RandomError> {
         Ok(Self {
             key: SecretKey::new(cipher, key),
-            hmac: Some(HmacKey::new(Key256::new(random::array()?))),
+            hmac: Some(HmacKey::new(random::key()?)),
             created_at,
             created_by: created_by.to_owned(),
         })
@@ -236,7 +238,7 @@ impl KeyVersion {
     ///
     /// [`KeyGenerationError`] if the replacement can't be generated or encoded.
     pub fn encode_without_key(&self) -> Result<SecretBytes, KeyGenerationError> {
-        let random = Key256::new(random::array()?);
+        let random = random::key()?;
         let erased = Self {
             key: match self.key.vault_format() {
                 Some(format) => SecretKey::from_vault(format, random),

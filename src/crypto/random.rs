@@ -1,5 +1,12 @@
-//! The operating system's random number generator, which is the only source of keys, nonces and
-//! serial numbers.
+//! The operating system's random number generator.
+//!
+//! Encryption keys, API keys, nonces and serial numbers come directly from it. AWS-LC generates key
+//! pairs with a generator of its own, for which see [`with_fresh_seed`].
+
+use std::panic::resume_unwind;
+use std::thread;
+
+use keswick_base::secret::{Key256, with_wiped_stack};
 
 /// The operating system's random number generator failed.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,6 +32,33 @@ pub fn array<const N: usize>() -> Result<[u8; N], RandomError> {
     let mut bytes = [0; N];
     fill(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Returns a random key, of which no copy stays on the stack.
+///
+/// # Errors
+///
+/// [`RandomError`] if the system's random number generator fails.
+pub fn key() -> Result<Key256, RandomError> {
+    let mut key = Key256::zeroed();
+    fill(key.expose_mut())?;
+    Ok(key)
+}
+
+/// Runs `generate`, which lets AWS-LC generate a key pair, with a new seed from the operating
+/// system. Returns `None` if `generate` fails, or if no thread can be started.
+///
+/// AWS-LC has a generator for each thread, which would repeat its keys after each restore of a
+/// virtual machine's memory. `generate` therefore runs on a new thread, which gets a new generator.
+pub(crate) fn with_fresh_seed<T: Send, E>(
+    generate: impl FnOnce() -> Result<T, E> + Send,
+) -> Option<T> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new()
+            .spawn_scoped(scope, || with_wiped_stack(|| generate().ok()))
+            .ok()?;
+        thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 //! The code runs in constant time: it has no table lookups or branches that depend on secrets.
 
 use keswick_base::secret::Key256;
-use zeroize::Zeroizing;
 
 use crate::random::{self, RandomError};
 
@@ -25,39 +24,34 @@ pub(crate) struct Point {
 ///
 /// [`RandomError`] if the system's random number generator fails.
 pub(crate) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Point>, RandomError> {
-    // Allocate only once, because a growing vector would leave unwiped copies in memory.
-    let mut coefficients = Vec::with_capacity(threshold.into());
-    coefficients.push(secret.clone());
+    let mut coefficients = vec![secret.clone()];
     for _ in 1..threshold {
-        coefficients.push(Key256::new(random::array()?));
+        coefficients.push(random::key()?);
     }
 
     let points = (1..=count).map(|x| {
-        let mut values = Zeroizing::new([0; 32]);
+        let mut values = Key256::zeroed();
         // Evaluate the polynomials with Horner's method. Addition in GF(256) is XOR.
         for coefficient in coefficients.iter().rev() {
-            for (value, coefficient) in values.iter_mut().zip(coefficient.iter()) {
+            for (value, coefficient) in values.expose_mut().iter_mut().zip(coefficient.iter()) {
                 *value = product(*value, x) ^ coefficient;
             }
         }
-        Point {
-            x,
-            values: Key256::new(*values),
-        }
+        Point { x, values }
     });
     Ok(points.collect())
 }
 
 /// Recovers the secret by interpolating `points` at 0. The x-coordinates must be distinct.
 pub(crate) fn combine(points: &[Point]) -> Key256 {
-    let mut secret = Zeroizing::new([0; 32]);
+    let mut secret = Key256::zeroed();
     for point in points {
         let weight = lagrange_coefficient(point.x, points.iter().map(|other| other.x));
-        for (byte, value) in secret.iter_mut().zip(point.values.iter()) {
+        for (byte, value) in secret.expose_mut().iter_mut().zip(point.values.iter()) {
             *byte ^= product(weight, *value);
         }
     }
-    Key256::new(*secret)
+    secret
 }
 
 /// Evaluates at 0 the Lagrange basis polynomial of the point with the coordinate `x`. `coordinates`

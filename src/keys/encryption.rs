@@ -2,7 +2,6 @@
 //!
 //! Each operation implements [`UseRequest`]. [`crate::key_use`] finds the key for it.
 
-use keswick_base::secret::Key256;
 use keswick_crypto::cipher::{RANDOM_BYTES, is_too_short};
 use keswick_crypto::random;
 use keswick_crypto::signing_secret::requested_secret;
@@ -120,7 +119,7 @@ impl UseRequest for Generate {
 
     async fn run_on_central(&self, central: &KesStore, name: &str) -> Result<DataKey, StoreError> {
         let key = central.generate(name, &self.context).await?;
-        let plaintext = Key256::from_slice(key.plaintext.expose());
+        let plaintext = key.plaintext.expose().try_into().ok().map(Zeroizing::new);
         Ok(DataKey {
             plaintext: plaintext.ok_or_else(wrong_length_error)?,
             ciphertext: key.ciphertext,
@@ -171,7 +170,7 @@ pub(crate) fn generate(key: &VersionedKey, context: &[u8]) -> Result<DataKey, Ke
         .seal(seal_random, plaintext, context)
         .map_err(|_| KeyError::GenerateFailed)?;
 
-    let plaintext = Key256::new(*plaintext);
+    let plaintext = Zeroizing::new(*plaintext);
     Ok(DataKey {
         plaintext,
         ciphertext,

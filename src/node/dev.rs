@@ -4,9 +4,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use keswick_crypto::api_key::ApiKey;
-use rcgen::{
-    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, SanType,
-};
+use keswick_crypto::tls::certificate_key::CertificateKey;
+use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, SanType};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::error::NodeError;
@@ -46,13 +45,13 @@ impl DevCredentials {
         params.not_before = now.into();
         params.not_after = (now + LIFETIME).into();
 
-        let pair = KeyPair::generate().map_err(NodeError::Certificate)?;
+        let pair = CertificateKey::generate()?;
         let certificate = params.self_signed(&pair).map_err(NodeError::Certificate)?;
 
         Ok(Self {
             api_key: ApiKey::generate()?,
             certificate: certificate.der().clone(),
-            key: PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.serialize_der())),
+            key: PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.pkcs8().expose().to_vec())),
         })
     }
 }

@@ -4,4 +4,5 @@ pub(crate) mod audit_log;
 pub(crate) mod canary;
 pub(crate) mod files;
 pub(crate) mod json;
+pub(crate) mod memory;
 pub(crate) mod stored_secrets;

@@ -172,7 +172,16 @@ pub(crate) fn output_within(command: &mut Command, limit: Duration) -> Output {
         let output = waiter.join().expect("waiter");
         panic!("{name} did not end within {limit:?}; output so far: {output:?}");
     }
-    waiter.join().expect("waiter")
+
+    // Whether a command warns of swap depends on the machine and the user.
+    let mut output = waiter.join().expect("waiter");
+    output.stderr = output
+        .stderr
+        .split_inclusive(|byte| *byte == b'\n')
+        .filter(|line| !line.starts_with(b"WARNING: memory is not locked"))
+        .collect::<Vec<_>>()
+        .concat();
+    output
 }
 
 /// A running server. Killed when dropped.

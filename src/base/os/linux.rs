@@ -31,8 +31,8 @@ pub const CLUSTER_REFUSAL: Option<&str> = None;
 pub const SERVER_WARNING: Option<&str> = None;
 
 /// Advice on how to keep keys out of swap.
-pub const SWAP_REMEDY: &str = "allow locking with 'LimitMEMLOCK=infinity' (systemd) or '--ulimit \
-                               memlock=-1' (Docker), or disable swap";
+pub const SWAP_REMEDY: &str = "allow locking with 'LimitMEMLOCK=infinity' (systemd), '--ulimit \
+                               memlock=-1' (Docker) or 'sudo' (commands), or disable swap";
 
 /// Monotonic clock that keeps running while the machine is suspended.
 pub(super) const BOOT_CLOCK: ClockId = ClockId::Boottime;

@@ -10,7 +10,7 @@ use crate::terminal::output::{Output, print_labeled_error, print_note};
 /// Checks the configuration file given in `args`. Fails if a server would not start with it, and
 /// prints warnings for suspicious settings.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
-    harden(false);
+    let protections = harden(/* lock_memory */ true);
     // A development server ignores the configuration file, so there is nothing to check.
     let config = if args.dev {
         None
@@ -26,13 +26,15 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     };
 
     let result = run_system(check(path, args.addr.as_deref()));
-    let findings = match result.and_then(|inner: Result<_, NodeError>| inner) {
+    let mut findings = match result.and_then(|inner: Result<_, NodeError>| inner) {
         Ok(findings) => findings,
         Err(error) => {
             print_labeled_error("Error:", &error.to_string());
             return ExitCode::FAILURE;
         }
     };
+
+    findings.warnings.extend(protections.warning());
 
     for root_key in &findings.root_keys {
         print_note(root_key);

@@ -70,9 +70,7 @@ impl KeyShareCollector {
             None => keys.push(SplitKey {
                 id,
                 set: set.clone(),
-                // Allocate the full capacity now, because reallocation would leave copies of the
-                // shares in memory.
-                shares: Vec::with_capacity(set.count()),
+                shares: Vec::new(),
                 root_key: None,
                 is_awaited: false,
             }),

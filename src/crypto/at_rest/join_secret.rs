@@ -31,7 +31,7 @@ impl JoinSecret {
     ///
     /// [`RandomError`] if the system's random number generator fails.
     pub fn generate() -> Result<Self, RandomError> {
-        Ok(Self(Key256::new(random::array()?)))
+        Ok(Self(random::key()?))
     }
 
     /// Parses the text form, ignoring surrounding whitespace.
@@ -40,7 +40,7 @@ impl JoinSecret {
     ///
     /// [`JoinSecretError`] if `text` is not a valid join secret.
     pub fn parse(text: &str) -> Result<Self, JoinSecretError> {
-        Ok(Self(Key256::new(*TEXT.read(text)?)))
+        Ok(Self(TEXT.read_key(text)?))
     }
 
     /// Returns the text form, which [`Self::parse`] accepts.

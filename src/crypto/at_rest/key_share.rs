@@ -3,7 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use keswick_base::secret::{Key256, SecretString};
+use keswick_base::secret::{Key256, SecretString, with_wiped_stack};
 use keswick_base::text::redaction::KEY_SHARE_PREFIX;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -68,7 +68,7 @@ impl KeyShare {
 
     /// Returns the text form, which [`Self::parse`] accepts.
     pub fn to_text(&self) -> SecretString {
-        TEXT.write(&self.to_bytes())
+        with_wiped_stack(|| TEXT.write(&self.to_bytes()))
     }
 
     /// Returns the ID of the root key that this share belongs to.
@@ -92,10 +92,11 @@ impl KeyShare {
     /// Returns a hash that identifies the share. The hash doesn't reveal the share, which contains
     /// 256 random bits.
     fn tag(&self) -> [u8; TAG_BYTES] {
-        let mut hash = Sha256::new();
-        hash.update(b"kes key share tag");
-        hash.update(self.to_bytes().as_slice());
-        let digest: [u8; 32] = hash.finalize().into();
+        let digest = with_wiped_stack(|| {
+            Sha256::new_with_prefix(b"kes key share tag")
+                .chain_update(self.to_bytes().as_slice())
+                .finalize()
+        });
 
         let mut tag = [0; TAG_BYTES];
         tag.copy_from_slice(&digest[..TAG_BYTES]);

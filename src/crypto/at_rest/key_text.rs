@@ -5,7 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use keswick_base::secret::SecretString;
+use keswick_base::secret::{Key256, SecretString, with_wiped_stack};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
@@ -40,11 +40,17 @@ pub(super) struct KeyTextFormat {
 }
 
 impl KeyTextFormat {
-    /// Parses the text form of an `N`-byte key, ignoring surrounding whitespace.
+    /// Parses the text form of a 256-bit key, ignoring surrounding whitespace.
+    pub(super) fn read_key(&self, text: &str) -> Result<Key256, KeyTextError> {
+        Key256::from_slice(&self.read::<32>(text)?).ok_or(KeyTextError::Length)
+    }
+
+    /// Parses the text form of an `N`-byte key, ignoring surrounding whitespace. The result has
+    /// exactly `N` bytes.
     pub(super) fn read<const N: usize>(
         &self,
         text: &str,
-    ) -> Result<Zeroizing<[u8; N]>, KeyTextError> {
+    ) -> Result<Zeroizing<Vec<u8>>, KeyTextError> {
         let encoded = text
             .trim()
             .strip_prefix(self.prefix)
@@ -58,7 +64,7 @@ impl KeyTextFormat {
         let sum: &[u8; CHECKSUM_BYTES] = sum;
         let key: &[u8; N] = key.try_into().map_err(|_| KeyTextError::Length)?;
         if bool::from(self.checksum(key).ct_eq(sum)) {
-            Ok(Zeroizing::new(*key))
+            Ok(Zeroizing::new(key.to_vec()))
         } else {
             Err(KeyTextError::Checksum)
         }
@@ -78,10 +84,11 @@ impl KeyTextFormat {
     }
 
     fn checksum(&self, key: &[u8]) -> [u8; CHECKSUM_BYTES] {
-        let mut hash = Sha256::new();
-        hash.update(self.label);
-        hash.update(key);
-        let digest: [u8; 32] = hash.finalize().into();
-        [digest[0], digest[1], digest[2], digest[3]]
+        with_wiped_stack(|| {
+            let digest = Sha256::new_with_prefix(self.label)
+                .chain_update(key)
+                .finalize();
+            [digest[0], digest[1], digest[2], digest[3]]
+        })
     }
 }

@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use super::key_text::{KeyTextError, KeyTextFormat};
 use super::root_key::{RootKey, RootKeyId};
+use crate::random::with_fresh_seed;
 
 /// Length in bytes of a node's private key, its public key, and an HPKE encapsulated key.
 const PART_BYTES: usize = 32;
@@ -50,7 +51,8 @@ impl NodeKey {
     ///
     /// [`NodeKeyError::Hpke`] if the random number generator fails.
     pub fn generate() -> Result<Self, NodeKeyError> {
-        let (public, private) = HPKE.generate_key_pair()?;
+        let (public, private) = with_fresh_seed(|| HPKE.generate_key_pair())
+            .ok_or(rustls::Error::FailedToGetRandomBytes)?;
         let private = Key256::from_slice(private.secret_bytes());
         let public = public.0.try_into().ok();
         let (Some(private), Some(public)) = (private, public) else {

@@ -1,12 +1,12 @@
 //! Root keys, from which a cluster derives the keys that encrypt its records.
 
 use std::fmt;
+use std::sync::Arc;
 
 use hkdf::Hkdf;
-use keswick_base::secret::{Key256, SecretString};
+use keswick_base::secret::{Key256, SecretString, with_wiped_stack};
 use keswick_base::text::redaction::ROOT_KEY_PREFIX;
 use sha2::Sha256;
-use zeroize::Zeroizing;
 
 use super::key_text::{KeyTextError, KeyTextFormat};
 use crate::random::{self, RandomError};
@@ -52,7 +52,7 @@ impl RootKey {
     ///
     /// [`RandomError`] if the system's random number generator fails.
     pub fn generate() -> Result<Self, RandomError> {
-        Ok(Self(Key256::new(random::array()?)))
+        Ok(Self(random::key()?))
     }
 
     /// Creates a root key from `bytes`, which must be random.
@@ -75,7 +75,7 @@ impl RootKey {
     ///
     /// [`RootKeyError`] if `text` is not a valid root key.
     pub fn parse(text: &str) -> Result<Self, RootKeyError> {
-        Ok(Self(Key256::new(*TEXT.read(text)?)))
+        Ok(Self(TEXT.read_key(text)?))
     }
 
     /// Returns the text form, which [`Self::parse`] accepts.
@@ -93,21 +93,21 @@ impl RootKey {
 
     /// Derives a key for `purpose` from the root key and `salt` with HKDF-SHA-256 (RFC 5869).
     pub fn derive(&self, salt: &[u8], purpose: &[u8]) -> Key256 {
-        expand(&Hkdf::new(Some(salt), self.0.as_slice()), &[purpose])
+        with_wiped_stack(|| expand(&self.extract(salt), &[purpose]))
     }
 
-    pub(super) fn extract(&self, salt: &[u8]) -> Hkdf<Sha256> {
-        Hkdf::new(Some(salt), self.0.as_slice())
+    pub(super) fn extract(&self, salt: &[u8]) -> Arc<Hkdf<Sha256>> {
+        with_wiped_stack(|| Arc::new(Hkdf::new(Some(salt), self.0.as_slice())))
     }
 }
 
 /// Expands the HKDF pseudorandom key `prk` into a 256-bit key. `info` names the key's purpose.
 pub(super) fn expand(prk: &Hkdf<Sha256>, info: &[&[u8]]) -> Key256 {
-    let mut okm = Zeroizing::new([0; 32]);
+    let mut okm = Key256::zeroed();
     // Expansion only fails for more than 255 blocks of output, and this is one block.
-    let expanded = prk.expand_multi_info(info, okm.as_mut_slice());
+    let expanded = prk.expand_multi_info(info, okm.expose_mut());
     debug_assert!(expanded.is_ok());
-    Key256::new(*okm)
+    okm
 }
 
 /// The root keys that a node was given.

@@ -3,13 +3,15 @@
 //! ```text
 //! PRK        = HKDF-Extract(salt = cluster id ‖ epoch, root key)
 //! record key = HKDF-Expand(PRK, "kes/rec/1" ‖ kind ‖ 0 ‖ salt)
-//! sealed     = 1 ‖ epoch (4, big endian) ‖ salt (16) ‖ nonce (12) ‖ AES-256-GCM ciphertext ‖ tag (16)
-//! aad        = 1 ‖ epoch ‖ cluster id ‖ length of kind (1) ‖ kind ‖ name
+//! sealed     = 1 ‖ epoch (4, big endian) ‖ salt (16) ‖ nonce (12) ‖ AES-256-GCM ciphertext ‖ tag
+//! (16) aad        = 1 ‖ epoch ‖ cluster id ‖ length of kind (1) ‖ kind ‖ name
 //! ```
 //!
 //! Each record has its own key, so the limit on random nonces per key (SP 800-38D, 8.3) is never
 //! reached. The associated data binds a record to its name, kind and cluster, so it can't be
 //! decrypted anywhere else.
+
+use std::sync::Arc;
 
 use aes_gcm::Aes256Gcm;
 use aes_gcm::aead::{AeadInOut, KeyInit};
@@ -57,7 +59,7 @@ pub struct Sealer {
     root_key_id: RootKeyId,
     cluster_id: ClusterId,
     epoch: Epoch,
-    prk: Hkdf<Sha256>,
+    prk: Arc<Hkdf<Sha256>>,
 }
 
 impl Sealer {

@@ -61,11 +61,10 @@ impl ShareTransportKey {
             return Vec::new();
         };
         let texts = str::from_utf8(texts.expose()).unwrap_or_default();
-
-        // Allocate only once, because a growing vector would leave unwiped copies in memory.
-        let mut shares = Vec::with_capacity(texts.lines().count());
-        shares.extend(texts.lines().filter_map(|text| KeyShare::parse(text).ok()));
-        shares
+        texts
+            .lines()
+            .filter_map(|text| KeyShare::parse(text).ok())
+            .collect()
     }
 
     fn key(&self) -> SecretKey {

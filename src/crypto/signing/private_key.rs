@@ -8,6 +8,7 @@ use keswick_base::secret::SecretBytes;
 use super::algorithms::{Algorithm, Curve, DER, encoding_index, rsa_parameters};
 use super::key_type::SigningKeyType;
 use super::options::{SignatureError, SignatureOptions};
+use crate::random::with_fresh_seed;
 
 /// A parsed private key.
 pub(crate) enum PrivateKey {
@@ -26,8 +27,9 @@ impl From<Unspecified> for SignatureError {
 }
 
 impl PrivateKey {
-    pub(super) fn generate(key_type: SigningKeyType) -> Result<Self, Unspecified> {
-        match Algorithm::of(key_type) {
+    /// Generates a key. Returns `None` if the library fails, or no thread can be started.
+    pub(super) fn generate(key_type: SigningKeyType) -> Option<Self> {
+        with_fresh_seed(|| match Algorithm::of(key_type) {
             Algorithm::Ecdsa(curve) => {
                 // Go through PKCS #8 to get the same key for both encodings of signatures.
                 let pkcs8 = EcdsaKeyPair::generate(curve.signing[DER])?.to_pkcs8v1()?;
@@ -36,7 +38,7 @@ impl PrivateKey {
             Algorithm::Ed25519 => Ed25519KeyPair::generate().map(Self::Ed25519),
             Algorithm::Rsa(size) => RsaKeyPair::generate(size).map(Self::Rsa),
             Algorithm::MlDsa(algorithm, _) => PqdsaKeyPair::generate(algorithm).map(Self::MlDsa),
-        }
+        })
     }
 
     pub(crate) fn parse(key_type: SigningKeyType, pkcs8: &[u8]) -> Result<Self, Unspecified> {

@@ -35,7 +35,7 @@ impl SigningKeyVersion {
         key_type: SigningKeyType,
         created_by: String,
     ) -> Result<Self, KeyGenerationError> {
-        let key = PrivateKey::generate(key_type).map_err(|_| KeyGenerationError::KeyPair)?;
+        let key = PrivateKey::generate(key_type).ok_or(KeyGenerationError::KeyPair)?;
         let version =
             Self::new(key_type, &key, Timestamp::now()).ok_or(KeyGenerationError::KeyPair)?;
         Ok(Self {

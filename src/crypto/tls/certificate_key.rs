@@ -8,6 +8,7 @@ use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SignatureAlgori
 
 use super::certificate::CertificateError;
 use crate::api_key::ApiKey;
+use crate::random::with_fresh_seed;
 
 /// A key that signs certificates, or that a certificate names. Unlike rcgen's own key pair type, it
 /// is wiped on drop.
@@ -30,8 +31,7 @@ impl CertificateKey {
     ///
     /// [`CertificateError::KeyGeneration`] if the random number generator fails.
     pub fn generate() -> Result<Self, CertificateError> {
-        EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new())
-            .ok()
+        with_fresh_seed(|| EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING)?.to_pkcs8v1())
             .and_then(|der| Self::from_pkcs8(der.as_ref()))
             .ok_or(CertificateError::KeyGeneration)
     }

@@ -441,7 +441,7 @@ impl Entry {
             let mut padded = Zeroizing::new([0; 32]);
             (bytes.len() == length).then(|| {
                 padded[..length].copy_from_slice(&bytes);
-                Key256::new(*padded)
+                Key256::from(&*padded)
             })
         };
 
@@ -486,7 +486,9 @@ impl VaultKey {
         match &mut first {
             AnyVersion::Encryption(version) => {
                 if is_trimmed {
-                    let derive = |purpose: &[u8]| hmac::sum_with(&version.key.bytes()[..], purpose);
+                    let derive = |purpose: &[u8]| {
+                        Key256::from(&*hmac::sum_with(&version.key.bytes()[..], purpose))
+                    };
                     version.hmac = Some(HmacKey::new(derive(b"kes trimmed hmac")));
                     version.key = SecretKey::from_vault(
                         version.key.vault_format()?,

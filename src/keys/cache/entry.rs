@@ -9,11 +9,14 @@ use keswick_keystore::versions::StoredKey;
 
 use super::handle::LoadError;
 
+/// Memory of a secret key or an HMAC key, with its precomputed state.
+const SECRET_BYTES: usize = 224;
+
 /// Memory of a cached key's name, creator and first version, beyond the size of its type.
-const KEY_HEAP_BYTES: usize = 384;
+const KEY_HEAP_BYTES: usize = 384 + 2 * SECRET_BYTES;
 
 /// Memory of each later version of an encryption key.
-const VERSION_BYTES: usize = 256;
+const VERSION_BYTES: usize = 64 + SECRET_BYTES;
 
 /// Memory of each version of a signing key, for the largest type.
 const SIGNING_VERSION_BYTES: usize = 8 << 10;
