@@ -1,4 +1,4 @@
-//! Random rounds of a cluster in front of OpenBao, which has a standby and limits listings. In each round a new cluster gets
+//! Random rounds of a cluster in front of OpenBao, which has a standby. In each round a new cluster gets
 //! several mishaps and migrations while clients create, use and delete keys. No name may ever have two values, and no key may
 //! be lost.
 //!
@@ -7,6 +7,7 @@
 mod clients;
 mod last_copies;
 mod site;
+mod unwanted_copies;
 
 use std::time::Duration;
 
@@ -180,6 +181,7 @@ async fn no_name_has_two_values_and_no_key_is_lost() {
             site.clients.until_more_changes(2).await;
         }
         last_copies::play(&mut site, &mut rng).await;
+        unwanted_copies::play(&mut site).await;
         eprintln!("round with seed {seed}: {}", site.finish().await);
     }
 }

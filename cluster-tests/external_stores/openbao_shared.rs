@@ -1,7 +1,8 @@
-//! Runs every kind of move against an OpenBao that other teams use too. It limits listings and the rate of requests, and
-//! its address is that of a standby that is cut off.
+//! Runs every kind of move against an OpenBao that other teams use too. It limits the rate of requests, and its
+//! address is that of a standby that is cut off.
 
 use std::process::Output;
+use std::sync::Arc;
 
 use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
@@ -40,6 +41,13 @@ struct SharedBao {
     token: String,
 }
 
+/// Returns the policy for the keystore and the imports.
+fn policy() -> String {
+    let imports = r#"path "transit/*" { capabilities = ["read", "list", "update"] }
+        path "secret/*" { capabilities = ["read", "list"] }"#;
+    format!("{}\n{imports}", documented_block("hcl"))
+}
+
 impl SharedBao {
     /// Starts the servers. The standby is cut off before any key is written.
     fn start() -> Self {
@@ -58,10 +66,7 @@ impl SharedBao {
         active.mount("kv", "2");
         active.mount("secret", "2");
         active.put("sys/mounts/transit", &json!({"type": "transit"}));
-        let imports = r#"path "transit/*" { capabilities = ["read", "list", "update"] }
-            path "secret/*" { capabilities = ["read", "list"] }"#;
-        let policy = with_pagination_limit(&format!("{}\n{imports}", documented_block("hcl")));
-        let role = active.app_role(&policy, &usual_role());
+        let role = active.app_role(&policy(), &usual_role());
         let token = active.put("auth/token/create", &json!({"policies": ["kes"]}));
         cut_off.wait_for_role(&role);
 
@@ -170,8 +175,7 @@ fn directory_store(name: &str) -> String {
     format!("keystore:\n  fs:\n    path: {{RUN}}/{name}\n")
 }
 
-fn copy_without_a_server(bao: &SharedBao) {
-    let run = TestDirectory::new();
+fn run_migrate(bao: &SharedBao, run: &TestDirectory) -> Output {
     for (file, store) in [
         ("from.yml", &bao.store),
         ("to.yml", &directory_store("copy")),
@@ -180,7 +184,12 @@ fn copy_without_a_server(bao: &SharedBao) {
     }
 
     let mut command = run.command(&["migrate", "--from", "from.yml", "--to", "to.yml"]);
-    let output = output_within(&mut command, 4 * WAIT_TIMEOUT);
+    output_within(&mut command, 4 * WAIT_TIMEOUT)
+}
+
+fn copy_without_a_server(bao: &SharedBao) {
+    let run = TestDirectory::new();
+    let output = run_migrate(bao, &run);
 
     assert_output(
         &output,
@@ -256,15 +265,20 @@ fn import(bao: &SharedBao, node: &Node) {
     );
 }
 
-fn migrate_a_single_server(bao: &SharedBao) {
-    let run = TestDirectory::new();
-    let target = directory_store("live");
+/// Starts a server that migrates the keys to the directory `live`.
+fn start_migrating_server(bao: &SharedBao, run: &Arc<TestDirectory>) -> Server {
     let source = bao
         .store
         .replace("keystore:", "from:")
         .replace('\n', "\n  ");
-    let migrating = format!("{}migrate:\n  {source}\n", config(&target));
-    let server = Server::with_config(&run, "server.yml", &migrating);
+    let migrating = format!("{}migrate:\n  {source}\n", config(&directory_store("live")));
+    Server::with_config(run, "server.yml", &migrating)
+}
+
+fn migrate_a_single_server(bao: &SharedBao) {
+    let run = TestDirectory::new();
+    let target = directory_store("live");
+    let server = start_migrating_server(bao, &run);
     wait_for("the copy", 4 * WAIT_TIMEOUT, || {
         (server.stderr() + &server.stdout())
             .contains("all keys copied")
@@ -295,6 +309,70 @@ async fn start_cluster(keystore: &str) -> Cluster {
     cluster
 }
 
+/// Under a limit, a filter could hide the rest of a listing. A server still reads all pages.
+fn refuse_moves_with_limited_listings(bao: &SharedBao, front: &Node, importer: &Node) {
+    const REFUSAL: &str = "has a pagination_limit";
+    let set_policy = |policy: String| {
+        bao.active
+            .put("sys/policies/acl/kes", &json!({"policy": policy}))
+    };
+    set_policy(with_pagination_limit(&policy()));
+
+    let run = TestDirectory::new();
+    assert_output(&run_migrate(bao, &run), 1, &[REFUSAL]);
+    start_migrating_server(bao, &run).until_logged(&[REFUSAL]);
+    // That server has also written its predefined key to the source.
+    let predefined = "kv/metadata/kes/predefined-key";
+    bao.active.root_request("DELETE", predefined, &Value::Null);
+
+    assert!(
+        front
+            .kes_error("cluster migrate into-cluster")
+            .contains(REFUSAL)
+    );
+    front.until_printed("key ls", "k5");
+
+    importer.run.set_variable("BAO_TOKEN", &bao.token);
+    let from = bao.cut_off.url();
+    assert_output(
+        &importer.kes(&["key", "import-vault", "-k", "--from", &from]),
+        1,
+        &[REFUSAL],
+    );
+    let secrets = [
+        "kv",
+        "import-vault",
+        "-k",
+        "--from",
+        &from,
+        "--mount",
+        "secret",
+    ];
+    assert_output(&importer.kes(&secrets), 3, &[REFUSAL]);
+
+    set_policy(policy());
+}
+
+/// A cluster whose keys are in a keystore imports nothing, so no key may become exportable for it.
+fn refuse_an_import_in_front_of_a_keystore(bao: &SharedBao, front: &Node) {
+    front.run.set_variable("BAO_TOKEN", &bao.token);
+    let from = bao.cut_off.url();
+    let import = [
+        "key",
+        "import-vault",
+        "-k",
+        "--from",
+        &from,
+        "--make-exportable",
+        "theirs",
+    ];
+
+    for options in [&["--dry-run"][..], &[]] {
+        let output = front.kes(&[&import[..], options].concat());
+        assert_output(&output, 1, &["a cluster that stores its keys itself"]);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn every_move_copies_all_keys_and_leaves_other_entries_alone() {
@@ -302,9 +380,13 @@ async fn every_move_copies_all_keys_and_leaves_other_entries_alone() {
     bao.fill();
     let before = bao.foreign_entries();
 
+    let (front, importer) = (start_cluster(&bao.store).await, start_cluster("").await);
+    refuse_moves_with_limited_listings(&bao, &front.nodes[0], &importer.nodes[0]);
+    refuse_an_import_in_front_of_a_keystore(&bao, &front.nodes[0]);
+
     copy_without_a_server(&bao);
-    migrate_into_a_cluster(&bao, &start_cluster(&bao.store).await.nodes[0]).await;
-    import(&bao, &start_cluster("").await.nodes[0]);
+    migrate_into_a_cluster(&bao, &front.nodes[0]).await;
+    import(&bao, &importer.nodes[0]);
     migrate_a_single_server(&bao);
 
     assert_eq!(bao.foreign_entries(), before);

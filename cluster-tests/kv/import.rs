@@ -92,6 +92,22 @@ async fn an_import_keeps_numbers_and_times_and_overwrites_nothing() {
         &["is 4, but 5 at the source"],
     );
 
+    // A removed secret is copied again only on request.
+    kv.send("DELETE metadata/deleted", Value::Null).await;
+    assert_kes(
+        node,
+        &import("secret --skip-deleted deleted"),
+        0,
+        &["it was removed"],
+    );
+    assert_eq!(kv.get("deleted").await, "404");
+    assert_kes(
+        node,
+        &import("secret --skip-deleted --include-removed deleted"),
+        0,
+        &["1 copied"],
+    );
+
     // A merge recognizes the copy of another import.
     node.kes_ok("cluster snapshot save backup");
     found_again(node, 6).await;

@@ -43,7 +43,8 @@ pub(super) fn follow(manual: &Manual) {
         reader.assert_works("bao kv get -field=key secret/ceph/key1"),
         "new"
     );
-    reader.run_block(PAGE, "kes kv import-vault --from");
+    let source = format!("--from {} --mount secret ceph/", bao.url());
+    reader.assert_works(&format!("kes kv import-vault --include-removed {source}"));
 
     let secrets = reader.run_block(PAGE, "kes access grant mariadb");
     assert!(

@@ -191,7 +191,8 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
     assert_import(node, &bao, "", 3, &["version 4 is missing"]);
 
     node.kes_ok("key rm k");
-    assert_import(node, &bao, "", 0, &["k: copied"]);
+    assert_import(node, &bao, "", 0, &["k: skipped: it was removed"]);
+    assert_import(node, &bao, "--include-removed k", 0, &["k: copied"]);
     node.kes_ok("key restore --add k");
     assert_import(node, &bao, "", 0, &["k: already copied"]);
     for ciphertext in &ciphertexts {
@@ -451,7 +452,7 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
     assert_import(node, &bao, "ed*", 3, &["version 3 is missing"]);
     node.kes_ok("key edit --deletion-allowed true ed25519");
     node.kes_ok("key rm --force ed25519");
-    assert_import(node, &bao, "ed*", 0, &["1 copied"]);
+    assert_import(node, &bao, "--include-removed ed*", 0, &["1 copied"]);
     assert_fails(post(node.port, "verify/ed25519", &oldest).await, "too old");
     assert_fails(
         post(node.port, "sign/ed25519", &with(&input, "key_version", 2)).await,

@@ -27,8 +27,12 @@ const CONCURRENT_COPIES: usize = 8;
 /// Result of a key or secret that the cluster lacks, that differs, or that could not be checked.
 const FAILED: &str = "failed";
 
-/// Result of a key or secret that is deleted at the source, or has no value.
+/// Result of a key or secret that is deleted on one side, or has no value.
 const SKIPPED: &str = "skipped";
+
+/// Explanation for [`CopyError::Removed`].
+const REMOVED_REASON: &str =
+    "it was removed in the cluster; restore it there, or copy it again with --include-removed";
 
 /// Maximum number of names in a note.
 const NOTED_NAMES_MAX: usize = 20;
@@ -42,6 +46,9 @@ pub(crate) struct SourceFlags {
     /// File with the token for the source; overrides VAULT_TOKEN
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Also copy what was removed in the cluster and can still be restored there
+    #[arg(long)]
+    pub(crate) include_removed: bool,
 }
 
 impl SourceFlags {
@@ -122,6 +129,8 @@ pub(crate) enum CopyError {
     Single(String),
     /// The source or the cluster would fail for all others too.
     Server(String),
+    /// The key or secret was removed in the cluster, perhaps on purpose. This is no failure.
+    Removed,
 }
 
 impl From<RemoteError> for CopyError {
@@ -187,6 +196,7 @@ pub(crate) async fn copy_all(
         let (result, reason) = match copy_result {
             Ok(outcome) => (outcome.status, outcome.remark.unwrap_or_default()),
             Err(CopyError::Single(reason)) => (FAILED, reason),
+            Err(CopyError::Removed) => (SKIPPED, REMOVED_REASON.to_owned()),
             Err(CopyError::Server(reason)) => {
                 return Err(Failure::Refused(format!(
                     "stopped at the {} {}: {reason}. The command can be repeated",

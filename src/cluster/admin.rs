@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 
 use crate::external::shared_keystore::SharedKeyStore;
 use crate::keys::changes::catch_up_to_level;
-use crate::keys::import::check_accepts_keys;
+use crate::keys::import::{check_accepts_keys, check_may_import};
 use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use crate::migration::MigrationProgress;
 use crate::root_key::availability::RootKeyAvailability;
@@ -67,6 +67,19 @@ impl ClusterAdmin {
     /// can't catch up.
     pub async fn require_level(&self, level: Level) -> Result<(), StoreError> {
         catch_up_to_level(&self.raft, level).await
+    }
+
+    /// Checks that the key `name`, which doesn't exist, could be imported as far as this node
+    /// knows. Returns whether a removed key of that name can still be restored.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if the keys are elsewhere, or the cluster creates no keys at the moment.
+    pub fn check_import(&self, name: &str) -> Result<bool, StoreError> {
+        self.raft.local().with_state(|state| {
+            check_may_import(state, name)?;
+            Ok(state.removed_keys_of(name).next().is_some())
+        })
     }
 
     /// Checks that the cluster would store a new key now. Changes no key.

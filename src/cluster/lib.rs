@@ -35,6 +35,7 @@ pub use keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 pub use keys::maintenance::{ClusterHourDuration, run_key_maintenance};
 pub use migration::{
     CutOverError, MigratableKeyStore, MigrationError, MigrationProgress, RollBackError,
+    RollBackOptions,
 };
 pub use policies::{
     AssignedIdentities, EnforcedRevisionTracker, PolicyAdmin, PolicyChangeError,

@@ -5,7 +5,7 @@
 //! acts as this server's keystore.
 
 use keswick_base::name::{KeyName, ListPattern};
-use keswick_base::secret::{Key256, SecretBytes};
+use keswick_base::secret::SecretBytes;
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::vault::VaultKey;
@@ -16,6 +16,7 @@ use keswick_keystore::versions::RemovedKeySummary;
 use keswick_state_machine::KeyEdit;
 use keswick_wire::routes;
 use keswick_wire::signing::SignatureRequest;
+use zeroize::Zeroizing;
 
 use crate::error::KeyError;
 
@@ -346,7 +347,7 @@ pub struct Listing {
 /// A generated data key.
 pub struct DataKey {
     /// The plaintext key, which must never be stored.
-    pub plaintext: Key256,
+    pub plaintext: Zeroizing<[u8; 32]>,
     /// The encrypted key, which the client stores.
     pub ciphertext: Vec<u8>,
 }

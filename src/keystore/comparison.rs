@@ -240,6 +240,13 @@ pub async fn whole_listing(store: &dyn KeyStore) -> Result<Page, StoreError> {
     QuotaWaiter::default().run(list).await
 }
 
+/// Like [`whole_listing`], for the source of a move. Fails if the listing could lack keys.
+pub(crate) async fn source_listing(source: &dyn KeyStore) -> Result<Page, StoreError> {
+    let check = || source.check_listing_is_whole();
+    QuotaWaiter::default().run(check).await?;
+    whole_listing(source).await
+}
+
 /// Returns all key names that `store` lists. Waits if its quota is used up.
 pub(crate) async fn all_names(store: &dyn KeyStore) -> Result<BTreeSet<String>, StoreError> {
     Ok(whole_listing(store).await?.names.into_iter().collect())

@@ -136,6 +136,10 @@ impl KeyStore for ConnectingKeyStore {
         self.run_if_connected(|store| store.list(prefix, start, limit))
     }
 
+    fn check_listing_is_whole(&self) -> StoreFuture<'_, ()> {
+        self.run_if_connected(KeyStore::check_listing_is_whole)
+    }
+
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
         self.run_if_connected(|store| store.sample(limit))
     }

@@ -319,8 +319,9 @@ impl KeystoreGuarantees {
 /// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or
 /// not at all.
 ///
-/// Only [`Self::create`], [`Self::delete`], [`Self::has_secrets`] and [`Self::sample`] have a
-/// default, so the compiler shows what else a wrapper has to forward.
+/// Only [`Self::create`], [`Self::delete`], [`Self::has_secrets`], [`Self::sample`] and
+/// [`Self::check_listing_is_whole`] have a default, so the compiler shows what else a wrapper has
+/// to forward.
 pub trait KeyStore: Send + Sync + 'static {
     /// Returns what this keystore offers in addition to this trait.
     fn extension(&self) -> Extension<'_>;
@@ -401,6 +402,16 @@ pub trait KeyStore: Send + Sync + 'static {
         start: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Page>;
+
+    /// Checks that no policy of the keystore can cut [`Self::list`] short without notice. A move of
+    /// keys needs that of its source. A wrapper of an external keystore must forward the call.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Refused`] if there is such a policy, and any error of [`Self::list`].
+    fn check_listing_is_whole(&self) -> StoreFuture<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Lists any `limit` names, or all names if there are fewer. A name that is missing from the
     /// result may exist.

@@ -54,6 +54,20 @@ impl State {
             .collect();
         (outcomes, changes)
     }
+
+    /// Checks that the cluster's condition allows `op` of the request `id`, without applying it.
+    ///
+    /// # Errors
+    ///
+    /// The [`Rejection`] that `op` would get because of the feature level, a restore, the location
+    /// of the keys, or a takeover.
+    pub fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
+        let batch = Batch {
+            state: &mut self.clone(),
+            changes: BTreeMap::new(),
+        };
+        batch.check_preconditions(id, op)
+    }
 }
 
 /// Holds the state machine and collects its changes while a command is applied.

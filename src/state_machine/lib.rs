@@ -57,6 +57,7 @@ pub use keys::whole_key::{NamedKeys, RemovedKey, WholeKey};
 pub use level::{Level, MinimumRelease};
 pub use logged::LoggedCommand;
 pub use members::MemberRecord;
+pub use migration::KEPT_AFTER_MIGRATION_HOURS;
 pub use outcome::{Outcome, Rejection, Reply};
 pub use recent_changes::{PolicyChanges, VersionChanges};
 pub use record::{

@@ -24,7 +24,7 @@ use crate::state::State;
 
 /// Number of hours for which a key can be restored after it has been migrated out of the cluster.
 /// All members must use the same value, so a change needs a new feature level.
-const KEPT_AFTER_MIGRATION_HOURS: u32 = 30 * 24;
+pub const KEPT_AFTER_MIGRATION_HOURS: u32 = 30 * 24;
 
 impl State {
     /// Returns whether a cut-over to the external keystore would keep all keys of the cluster as

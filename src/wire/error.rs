@@ -18,6 +18,9 @@ pub const NOT_ALLOWED_TO_CREATE: &str =
 pub const DENIALS: [&str; 2] = [NOT_ALLOWED, NOT_ALLOWED_TO_CREATE];
 /// Error message (404) when the key doesn't exist.
 pub const KEY_NOT_FOUND: &str = "key does not exist";
+/// Error message (404) of the comparison before an import, when the key doesn't exist but can be
+/// restored.
+pub const KEY_REMOVED: &str = "key was removed";
 /// Error message (400) when a key with that name already exists.
 pub const KEY_EXISTS: &str = "key already exists";
 

@@ -1,5 +1,5 @@
 //! Reports of a key migration: the entries that it has skipped, and the keys that a roll-back has
-//! written back or may have lost.
+//! written back, removed or lost.
 //!
 //! A migration copies keys to another keystore, or into the cluster. It ends with a "cut-over",
 //! which switches to the destination, or with a "roll-back", which returns to the source.
@@ -24,8 +24,12 @@ pub struct MigrationReport {
     /// Keys that only the cluster had, and that a roll-back has written to the external keystore.
     #[serde(skip_serializing_if = "TruncatedKeyList::is_empty")]
     pub written_back: TruncatedKeyList,
-    /// Keys that a forced roll-back has deleted in the cluster without finding them in the external
-    /// keystore.
+    /// Keys that a forced roll-back has not found in the external keystore, and that can be
+    /// restored for 30 days.
+    #[serde(skip_serializing_if = "TruncatedKeyList::is_empty")]
+    pub removed: TruncatedKeyList,
+    /// Keys that a forced roll-back has neither found in the external keystore, nor been able to
+    /// keep.
     #[serde(skip_serializing_if = "TruncatedKeyList::is_empty")]
     pub may_be_lost: TruncatedKeyList,
 }
@@ -125,6 +129,11 @@ impl fmt::Display for MigrationReport {
                     &self.written_back,
                 ),
                 (
+                    "removed, because the keystore was not seen to have them ('kes key restore' \
+                     writes one there within 30 days)",
+                    &self.removed,
+                ),
+                (
                     "may be lost, because the keystore was not seen to have them",
                     &self.may_be_lost,
                 ),
@@ -134,7 +143,10 @@ impl fmt::Display for MigrationReport {
 }
 
 /// Writes the names of each list that is not empty, after its label.
-fn write_lists(f: &mut fmt::Formatter<'_>, lists: [(&str, &TruncatedKeyList); 2]) -> fmt::Result {
+fn write_lists<const N: usize>(
+    f: &mut fmt::Formatter<'_>,
+    lists: [(&str, &TruncatedKeyList); N],
+) -> fmt::Result {
     let mut separator = "";
     for (label, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
         let listed_names = match f.precision() {

@@ -96,13 +96,13 @@ pub(super) async fn play(site: &mut Site<'_>, rng: &mut Rng) {
 }
 
 /// Migrates the keys to the keystore. The first attempt goes to a prefix in which another server then creates a key.
-async fn leave_the_cluster(site: &mut Site<'_>) {
+pub(super) async fn leave_the_cluster(site: &mut Site<'_>) {
     eprintln!("  migration to a prefix of another server");
     let (shared, created) = (site.keystore.new_prefix(), new_stored_key());
     site.configure(Some(shared.clone()), true);
     site.migrate("to-keystore", true).await;
     site.until_migration_is_complete().await;
-    site.keystore.put(&shared, "of-another-server", &created);
+    site.keystore.put(&shared, "unrelated", &created);
 
     let ended = end_migration(site, "cut-over", false).await;
     assert!(
@@ -110,7 +110,7 @@ async fn leave_the_cluster(site: &mut Site<'_>) {
         "{}",
         ended.printed
     );
-    assert_eq!(site.keystore.get(&shared, "of-another-server"), created);
+    assert_eq!(site.keystore.get(&shared, "unrelated"), created);
 
     let empty = site.keystore.new_prefix();
     site.configure(None, false);
@@ -133,9 +133,11 @@ struct Ending {
 /// `is_down` returns after the first command, which must fail.
 async fn end_migration(site: &mut Site<'_>, mut step: &str, mut is_down: bool) -> Ending {
     let mut ending = Ending::default();
+    let mut options = vec!["-k"];
     let wait = Wait::up_to(4 * WAIT_TIMEOUT).every(OPERATOR_PAUSE);
     loop {
-        let output = site.cluster.nodes[0].kes(&["cluster", "migrate", step, "-k"]);
+        let output =
+            site.cluster.nodes[0].kes(&[&["cluster", "migrate", step], &options[..]].concat());
         let mut advice = String::from_utf8_lossy(&output.stderr).into_owned();
         ending.printed += &advice;
         if output.status.success() || advice.contains("no migration in progress") {
@@ -151,6 +153,9 @@ async fn end_migration(site: &mut Site<'_>, mut step: &str, mut is_down: bool) -
         }
         if advice.contains("run 'kes cluster migrate roll-back'") {
             step = "roll-back";
+        }
+        if advice.contains("add --write-back") {
+            options = vec!["-k", "--write-back"];
         }
         if advice.contains("copy the keystore's keys to another place with 'kes migrate'") {
             let aside = site.keystore.new_prefix();

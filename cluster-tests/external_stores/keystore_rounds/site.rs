@@ -8,9 +8,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::clients::Clients;
-use crate::external_stores::openbao::{
-    config, documented_block, documented_store, usual_role, with_pagination_limit,
-};
+use crate::external_stores::openbao::{config, documented_block, documented_store, usual_role};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::proxy::Network;
 use crate::harness::random::rng::Rng;
@@ -43,10 +41,7 @@ impl Keystore {
         let standby = first.add_standby("second");
         first.wait_for_voters(2);
         first.mount("kv", "2");
-        let role = first.app_role(
-            &with_pagination_limit(documented_block("hcl")),
-            &usual_role(),
-        );
+        let role = first.app_role(documented_block("hcl"), &usual_role());
         standby.wait_for_role(&role);
         let servers = [first, standby];
         let network = Network::start(&servers.each_ref().map(Bao::port), rng);
@@ -90,6 +85,14 @@ impl Keystore {
     pub(super) fn get(&self, prefix: &str, name: &str) -> Value {
         let path = format!("kv/data/{prefix}/{name}");
         self.active().root_request("GET", &path, &Value::Null)["data"]["data"][name].take()
+    }
+
+    pub(super) fn has(&self, prefix: &str, name: &str) -> bool {
+        let path = format!("kv/metadata/{prefix}/{name}");
+        wait_for("a response", WAIT_TIMEOUT, || {
+            let (status, _) = self.active().try_root_request("GET", &path, &Value::Null)?;
+            matches!(status, 200 | 404).then_some(status == 200)
+        })
     }
 
     pub(super) fn remove(&self, prefix: &str, name: &str) {
@@ -246,6 +249,16 @@ impl<'a> Site<'a> {
         node.start();
     }
 
+    /// Stops all nodes, and starts them with another prefix, which a reload would refuse.
+    pub(super) async fn restart_all_with(&mut self, prefix: String) {
+        self.prefix = Some(prefix);
+        for index in 0..self.cluster.nodes.len() {
+            self.configured_node(index).stop();
+        }
+        self.cluster.start_all();
+        self.cluster.until_all_ready().await;
+    }
+
     /// Copies the keys that match `pattern` to another prefix with `kes migrate`.
     pub(super) fn copy_keys_to(&self, prefix: &str, pattern: &str) {
         let run = &self.keystore.run;
@@ -271,7 +284,7 @@ impl<'a> Site<'a> {
 
     /// Repeats `kes ARGS` at the node `at` until it succeeds, or fails with the message `done`, which means that an earlier
     /// attempt has taken effect.
-    async fn command(&self, at: usize, args: &[&str], done: Option<&str>) {
+    pub(super) async fn command(&self, at: usize, args: &[&str], done: Option<&str>) {
         let wait = Wait::up_to(WAIT_TIMEOUT).every(OPERATOR_PAUSE);
         loop {
             let output = self.cluster.nodes[at].kes(&[args, &["-k"]].concat());

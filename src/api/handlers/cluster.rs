@@ -7,7 +7,7 @@ use keswick_access::audit::Detail;
 use keswick_base::name::{is_valid_key_name, is_valid_name};
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
-use keswick_cluster::{ClusterAdmin, ClusterStatusView, Health};
+use keswick_cluster::{ClusterAdmin, ClusterStatusView, Health, RollBackOptions};
 use keswick_keys::KeyError;
 use keswick_keys::gateway::StoreCall;
 use keswick_keystore::StoreError;
@@ -91,7 +91,12 @@ pub(crate) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Re
                 MigrationReport::default()
             }
             "cut-over" | "force-cut-over" => cluster.cut_over(force).await?,
-            "roll-back" | "force-roll-back" => cluster.roll_back(force).await?,
+            "roll-back" | "force-roll-back" | "write-back" | "force-write-back" => {
+                let write_back = action.ends_with("write-back");
+                cluster
+                    .roll_back(RollBackOptions { write_back, force })
+                    .await?
+            }
             _ => return Err(ApiError::InvalidBody),
         };
 

@@ -39,6 +39,7 @@ pub(crate) async fn import(
 
 /// Checks an import in advance, and changes nothing. If the key exists, it is compared with the
 /// backup in `body`, if there is one. A 404 means that the key doesn't exist and can be imported.
+/// Its message says whether a key of that name was removed.
 pub(crate) async fn compare(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -94,6 +95,10 @@ async fn check_cluster_accepts_import(
         .await
         .map_err(|error| KeyError::store(StoreCall::Create, error))?;
 
+    let was_removed = cluster
+        .check_import(request.resource())
+        .map_err(|error| KeyError::store(StoreCall::Create, error))?;
+
     // A client without a backup is about to get one by making the key exportable in Vault. That
     // can't be undone, so also check that the cluster accepts new keys.
     if !has_backup {
@@ -101,6 +106,10 @@ async fn check_cluster_accepts_import(
             .check_accepts_keys()
             .await
             .map_err(|error| KeyError::store(StoreCall::Create, error))?;
+    }
+
+    if was_removed {
+        return Err(ApiError::KeyRemoved);
     }
     Ok(())
 }

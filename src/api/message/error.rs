@@ -41,8 +41,8 @@ pub enum ApiError {
     InvalidForwardedCertificate,
     /// A forwarded certificate is not trusted.
     UntrustedForwardedCertificate,
-    /// The certificate of an open connection is no longer trusted after a reload. The client may
-    /// have a newer one.
+    /// The certificate of an open connection has expired, or is no longer trusted after a reload.
+    /// The client may have a newer one.
     OutdatedConnection,
     /// A request has arrived at the port of another API.
     WrongPort,
@@ -73,6 +73,8 @@ pub enum ApiError {
     InvalidImportBody,
     /// The request is invalid. Contains the message for the client.
     Unusable(Cow<'static, str>),
+    /// The key that a client wants to import was removed, and can still be restored.
+    KeyRemoved,
     /// The ciphertext was not encrypted with the requested key.
     WrongKey,
     /// A signing key or its first version is disabled. Contains the message, in which AWS KMS

@@ -196,6 +196,7 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ApiError::AliasNotFound(name) => {
             (404, format!("alias 'alias/{name}' does not exist").into())
         }
+        ApiError::KeyRemoved => fixed(404, keswick_wire::error::KEY_REMOVED),
         ApiError::PolicyNotFound => fixed(404, keswick_wire::error::POLICY_NOT_FOUND),
         ApiError::IdentityNotFound => fixed(404, keswick_wire::error::IDENTITY_NOT_FOUND),
         ApiError::Membership(error) => membership_error(error),
@@ -278,7 +279,10 @@ fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
         | MigrationError::InProgress
         | MigrationError::NoMigration
         | MigrationError::Incomplete
-        | MigrationError::NotRolledBack(RollBackError::Differs(_) | RollBackError::Deleted(_))
+        | MigrationError::ListingLimited(_)
+        | MigrationError::NotRolledBack(
+            RollBackError::Missing { .. } | RollBackError::Differs(_) | RollBackError::Deleted(_),
+        )
         | MigrationError::NotCutOver(
             CutOverError::NotShared(_) | CutOverError::Differs(_) | CutOverError::KeysNotKept,
         ) => 409,

@@ -18,8 +18,8 @@ pub(super) async fn run(client: &Client, step: &str, json: bool) -> Result<(), F
 
     let state = match step {
         "into-cluster" | "to-keystore" => "started",
-        "roll-back" | "force-roll-back" => "rolled back",
-        _ => "completed",
+        "cut-over" | "force-cut-over" => "completed",
+        _ => "rolled back",
     };
     let mut result = json!(report);
     result["migration"] = state.into();

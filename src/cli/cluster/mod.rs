@@ -106,6 +106,21 @@ pub(crate) fn unix_only_feature(command: &ClusterCommand) -> Option<&'static str
     }
 }
 
+/// Returns whether `command` works with root keys or their shares.
+pub(crate) fn handles_root_keys(command: &ClusterCommand) -> bool {
+    matches!(
+        Plan::from_command(command),
+        Ok(Plan::NewRootKey(_)
+            | Plan::WrapRootKeys(_)
+            | Plan::SplitRootKey(_)
+            | Plan::CombineShares(_)
+            | Plan::Unseal(_)
+            | Plan::Recover(_)
+            | Plan::Site(SiteCommand::TakeOver(_) | SiteCommand::Rejoin(_))
+            | Plan::ShowSnapshot(_))
+    )
+}
+
 /// Returns the `--config` path, or a usage error that refers to `command` if the flag is missing.
 fn required_config<'a>(command: &str, config: Option<&'a Path>) -> Result<&'a Path, Failure> {
     config.ok_or_else(|| Failure::Usage {

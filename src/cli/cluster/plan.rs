@@ -172,10 +172,15 @@ impl<'a> Plan<'a> {
                 ("cut-over", "force-cut-over", &args.call)
             }
             MigrateCommand::CutOver(args) => ("cut-over", "cut-over", &args.call),
-            MigrateCommand::RollBack(args) if args.force => {
-                ("roll-back", "force-roll-back", &args.call)
+            MigrateCommand::RollBack(args) => {
+                let step = match (args.force, args.write_back) {
+                    (false, false) => "roll-back",
+                    (false, true) => "write-back",
+                    (true, false) => "force-roll-back",
+                    (true, true) => "force-write-back",
+                };
+                ("roll-back", step, &args.call)
             }
-            MigrateCommand::RollBack(args) => ("roll-back", "roll-back", &args.call),
         };
 
         Self::server_request(&format!("migrate {command}"), args, |_| {

@@ -7,12 +7,14 @@
 //! which that server serves it. A *deleted* version of a secret can be undeleted there, and a
 //! *destroyed* one can't. Neither can be read.
 
+use std::collections::BTreeSet;
+
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{ENCODED_BYTES_MAX, KEY_VERSIONS_MAX};
 use keswick_base::secret::SecretString;
 use keswick_base::secret_path::{InvalidSecretPath, SecretPath, is_valid_folder};
 use keswick_base::text::quoting::quote;
-use keswick_client::Client;
+use keswick_client::{Client, ClientError};
 use keswick_http_client::RemoteError;
 use keswick_providers::vault::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
 use keswick_wire::kv::ListingKind;
@@ -58,7 +60,16 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
         Err(error) => Unchecked::Unavailable(error.to_string()).report("the mount's settings"),
     }
 
+    let removed = if args.source.include_removed {
+        BTreeSet::new()
+    } else {
+        removed_paths(&cluster, &format!("{mount}/{prefix}"))
+            .await
+            .or_failure("cluster: ")?
+    };
+
     let copier = Copier {
+        removed,
         source,
         cluster,
         mount,
@@ -71,6 +82,28 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
         .iter()
         .map(|path| (format!("{mount}/{path}"), copier.copy(path)));
     copy_all("Secret", args.common.json, copies).await
+}
+
+/// Returns each `MOUNT/PATH` with `prefix` at which the cluster has a removed secret, but no
+/// current one.
+async fn removed_paths(cluster: &Client, prefix: &str) -> Result<BTreeSet<String>, ClientError> {
+    let removed = cluster.list_secrets(ListingKind::Removed, prefix).await?;
+    let mut paths = removed
+        .secrets
+        .into_iter()
+        .map(|secret| secret.path)
+        .collect::<BTreeSet<_>>();
+
+    if !paths.is_empty() {
+        for current in cluster
+            .list_secrets(ListingKind::Current, prefix)
+            .await?
+            .secrets
+        {
+            paths.remove(&current.path);
+        }
+    }
+    Ok(paths)
 }
 
 /// The versions of one secret at the source.
@@ -86,6 +119,8 @@ struct Copier<'a> {
     source: KvSource,
     cluster: Client,
     mount: &'a str,
+    /// Each `MOUNT/PATH` that is skipped, because its secret was removed in the cluster.
+    removed: BTreeSet<String>,
     args: &'a KvImportArgs,
 }
 
@@ -104,7 +139,7 @@ impl Copier<'_> {
         while let Some(folder) = folders.pop() {
             let entries = match self.list(&folder).await {
                 Ok(entries) => entries,
-                Err(CopyError::Single(_)) => {
+                Err(CopyError::Single(_) | CopyError::Removed) => {
                     paths.push(folder);
                     continue;
                 }
@@ -150,6 +185,10 @@ impl Copier<'_> {
         }
 
         let target = SecretPath::parse(&format!("{}/{path}", self.mount))?;
+        if self.removed.contains(&target.to_string()) {
+            return Err(CopyError::Removed);
+        }
+
         let metadata = self.source.metadata(path).await?;
         warn_of_settings(&target.to_string(), &metadata.settings);
         if metadata.current_version == 0 {

@@ -187,6 +187,10 @@ impl Migration<'_> {
     /// Copies every key that the pattern selects. If it selects all keys, also marks an empty
     /// target as incomplete at the start, and removes that mark at the end.
     async fn run(&self) -> Result<(), Failure> {
+        self.call(|| self.from.check_listing_is_whole())
+            .await
+            .map_err(MigrateError::Store)?;
+
         let copies_all_keys = !self.dry_run && self.glob.matches_everything();
         if copies_all_keys {
             self.call(|| mark_incomplete(self.to, self.from))

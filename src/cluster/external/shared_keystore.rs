@@ -227,6 +227,10 @@ impl<M: MemberProber> KeyStore for SharedKeyStore<M> {
         })
     }
 
+    fn check_listing_is_whole(&self) -> StoreFuture<'_, ()> {
+        self.store.check_listing_is_whole()
+    }
+
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
         Box::pin(async move {
             self.ensure_shared().await.map_err(cluster_unavailable)?;

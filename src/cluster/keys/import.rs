@@ -1,22 +1,45 @@
 //! Stores a key from Vault with all its versions and settings, in one log entry.
 
+use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLUSTER_KEYS_MAX;
 use keswick_crypto::signing::SigningKeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
-use keswick_keystore::versions::{StoredVersion, VersionState};
+use keswick_keystore::versions::{StoredVersion, VersionState, import_unsupported};
 use keswick_raft::{ProposeError, request_id};
 use keswick_state_machine::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
 use keswick_state_machine::{
-    KeyEdit, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, Rejection, Sealed, VersionRecord,
-    VersionStage,
+    KeyEdit, KeyKind, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, Rejection, Sealed,
+    State, VersionRecord, VersionStage,
 };
 
-use crate::error::{failed, propose_error};
+use crate::error::{CLUSTER_STORE, failed, propose_error};
 use crate::keys::keystore::RaftKeyStore;
 use crate::keys::memory::check_memory;
 use crate::keys::versions::seal_version;
 use crate::replica::Replica;
+
+/// Checks that the cluster's condition allows an import of the key `name`. It doesn't while the
+/// keys are in an external keystore, or during a migration, a restore or a takeover.
+pub(crate) fn check_may_import(state: &State, name: &str) -> Result<(), StoreError> {
+    let id = request_id().map_err(propose_error)?;
+    let creation = Op::CreateKey {
+        name: name.to_owned(),
+        record: KeyRecord {
+            request_id: id,
+            versions: Vec::new(),
+            created_at: Timestamp::ZERO,
+            kind: KeyKind::Encryption,
+        },
+    };
+
+    state
+        .check_preconditions(id, &creation)
+        .map_err(|rejection| match rejection {
+            Rejection::OtherPlace => import_unsupported(CLUSTER_STORE),
+            rejection => propose_error(ProposeError::Rejected(rejection)),
+        })
+}
 
 /// Checks that the cluster would store a new key now, so that an import can find that out before it
 /// makes a key exportable at the source.

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use keswick_keystore::{KeyStore as _, StoreError};
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use keswick_state_machine::level::KEPT_AFTER_MIGRATION_LEVEL;
 use keswick_state_machine::{
@@ -18,7 +19,7 @@ use keswick_state_machine::{
 use keswick_wire::migration::MigrationReport;
 
 use super::cut_over::{CutOverError, join_truncated};
-use super::roll_back::RollBackError;
+use super::roll_back::{RollBackError, RollBackOptions};
 use crate::admin::ClusterAdmin;
 
 /// How long a request waits for a migration to end. A migration can't end until all key name locks
@@ -68,6 +69,9 @@ pub enum MigrationError {
          upgrade'. Otherwise save a snapshot, and then purge removed keys or use --force"
     )]
     KeysNotKept,
+    /// A policy of the external keystore could hide keys from the migration.
+    #[error(transparent)]
+    ListingLimited(StoreError),
     /// The keys are already in the requested location.
     #[error(
         "keys are already stored there; nothing to migrate. Keys that only the other store has are \
@@ -105,7 +109,8 @@ pub enum MigrationError {
     /// The comparison before the roll-back is still running.
     #[error(
         "all keys are being compared before the roll-back, which follows if no key would be lost; \
-         see 'kes cluster status' on this server. Its log names the keys that are written back"
+         see 'kes cluster status' on this server. Its log names the keys that are written back or \
+         removed"
     )]
     ComparingToRollBack,
     /// The roll-back would lose keys, or that could not be ruled out.
@@ -185,6 +190,14 @@ impl ClusterAdmin {
             if !nodes.is_empty() {
                 return Err(MigrationError::NotShared(nodes));
             }
+        }
+
+        // Other errors don't prevent the start, because each pass over the keys repeats this check.
+        if into_cluster
+            && let Some(external) = self.external()
+            && let Err(error @ StoreError::Refused(_)) = external.check_listing_is_whole().await
+        {
+            return Err(MigrationError::ListingLimited(error));
         }
 
         match raft
@@ -275,14 +288,17 @@ impl ClusterAdmin {
 
     /// Aborts a migration, and waits until only the old keystore is in use.
     ///
-    /// In a migration into the cluster, first writes the keys that only the cluster has back to the
-    /// keystore. `force` gives up the keys for which that is not possible.
+    /// In a migration into the cluster, `options` say what happens to keys that only the cluster
+    /// has.
     ///
     /// # Errors
     ///
     /// [`MigrationError`] if there is no migration, keys could be lost, or the migration doesn't
     /// end in time. In the last case, the rollback continues in the background.
-    pub async fn roll_back(&self, force: bool) -> Result<MigrationReport, MigrationError> {
+    pub async fn roll_back(
+        &self,
+        options: RollBackOptions,
+    ) -> Result<MigrationReport, MigrationError> {
         let raft = self.raft();
         raft.reads()
             .read_barrier()
@@ -293,10 +309,10 @@ impl ClusterAdmin {
         // The roll-back of a migration into the cluster deletes the cluster's copies, so it must
         // compare the keys first, unless an earlier request has already committed it. A roll-back
         // in the other direction deletes nothing.
-        let needs_write_back =
+        let needs_comparison =
             migration.into_cluster && migration.step != MigrationStep::RollingBack;
-        let report = if needs_write_back {
-            let roll_back = self.migration_progress().roll_back(migration.id, force);
+        let report = if needs_comparison {
+            let roll_back = self.migration_progress().roll_back(migration.id, options);
             match tokio::time::timeout(MIGRATION_STEP_TIMEOUT, roll_back).await {
                 Ok(Ok(report)) => report,
                 // Another request has ended the migration in the meantime.
@@ -313,7 +329,7 @@ impl ClusterAdmin {
 
         match until_ended_or_timeout(raft, migration).await {
             // Pass the report on with the error, so that the operator still learns which keys were
-            // written back or may be lost.
+            // written back, removed or lost.
             Err(MigrationError::Waiting(claims)) if !report.is_empty() => {
                 Err(MigrationError::WaitingToRollBack(claims, Box::new(report)))
             }

@@ -9,7 +9,7 @@ use keswick_state_machine::{KeyLocation, RequestId};
 use keswick_wire::migration::MigrationReport;
 
 use super::cut_over::CutOverRequests;
-use super::roll_back::{RollBackError, RollBackRequests};
+use super::roll_back::{RollBackError, RollBackOptions, RollBackRequests};
 
 /// This node's progress in copying keys for a migration, and in ending it.
 #[derive(Default)]
@@ -34,10 +34,10 @@ impl MigrationProgress {
     pub(crate) async fn roll_back(
         &self,
         migration: RequestId,
-        force: bool,
+        options: RollBackOptions,
     ) -> Result<MigrationReport, RollBackError> {
         self.cut_over.cancel();
-        self.roll_back.request(migration, force);
+        self.roll_back.request(migration, options);
         self.roll_back.wait_for_result(migration).await
     }
 

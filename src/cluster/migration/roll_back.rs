@@ -1,14 +1,14 @@
 //! Undoes a migration of keys from an external keystore into the cluster.
 //!
-//! The roll-back deletes the cluster's copies of the keys. The external keystore may have lost a
-//! key since it was copied, for example in a restore. So every key of the cluster is first looked
-//! up there, and the missing ones are written back.
+//! The roll-back deletes the cluster's copies of the keys, so it first looks each one up in the
+//! external keystore. A missing key may have been lost in a restore, and must then be written back.
+//! But another server may also have deleted it on purpose, or the configuration may now name
+//! another keystore. Only the operator knows that, and decides with [`RollBackOptions`].
 //!
 //! This can outlast the request timeout, so it runs in the background on the node that received the
 //! request. The request waits for the result as long as it can.
 //!
-//! In this file, "the keystore" is the external keystore, which is the source of the migration. A
-//! *forced* roll-back gives up the keys that can't be written back.
+//! In this file, "the keystore" is the external keystore, which is the source of the migration.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -19,6 +19,7 @@ use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
 use keswick_keystore::comparison::whole_listing;
 use keswick_keystore::migration::conflict::Conflict;
+use keswick_keystore::migration::describe_store;
 use keswick_keystore::migration::rounds::may_be_key_specific;
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_raft::request_id;
@@ -31,16 +32,37 @@ use tokio::time::timeout;
 use super::cut_over::join_truncated;
 use super::pair::{MigrationPair, WriteBack, WriteBackFinding};
 use super::progress::MigrationProgress;
+use super::removed_copies::{KEYS_PER_REMOVAL_MAX, remove_copies};
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
 use crate::replica::Replica;
 
-/// Maximum number of key names in one log line.
-const NAMES_PER_LINE_MAX: usize = 100;
+/// What a roll-back does with keys that the keystore lacks. By default, it is refused.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RollBackOptions {
+    /// Whether to write these keys to the keystore.
+    pub write_back: bool,
+    /// Whether to remove the keys that are not written back. They can be restored for a while.
+    pub force: bool,
+}
 
 /// Reason why a roll-back was refused. The migration continues, and the cluster has all its keys.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RollBackError {
+    /// The keystore lacks keys, and the operator has not said what to do with them.
+    #[error(
+        "only the cluster has these keys: {}; they are not in {keystore}. If they belong there, as \
+         after a restore of that keystore, add --write-back. If they came from another keystore or \
+         were deleted on purpose, add --force, which writes nothing and keeps them restorable for \
+         30 days",
+        join_truncated(.names)
+    )]
+    Missing {
+        /// Kind and location of the keystore.
+        keystore: String,
+        /// Names of the keys.
+        names: Vec<String>,
+    },
     /// The cluster and the keystore have different keys with these names.
     #[error(
         "the roll-back would destroy the cluster's keys with these names, because the keystore has \
@@ -63,7 +85,7 @@ pub enum RollBackError {
         "failed to verify that the keystore has all keys of the cluster: {0}; roll back again when \
          the keystore works. If it is lost, the cluster has the last copies: keep them with 'kes \
          cluster migrate cut-over --force', or see operate/migration.md. 'roll-back --force' would \
-         delete them"
+         remove them"
     )]
     NotVerified(String),
 }
@@ -78,8 +100,7 @@ enum RollBackState {
     None,
     Requested {
         migration: RequestId,
-        /// Whether to give up the keys that can't be written back.
-        force: bool,
+        options: RollBackOptions,
     },
     /// Holds the migration ID and the result.
     Finished(RequestId, Result<MigrationReport, RollBackError>),
@@ -87,9 +108,9 @@ enum RollBackState {
 
 impl RollBackRequests {
     /// Asks this node to roll back. A roll-back that is already running continues.
-    pub(super) fn request(&self, migration: RequestId, force: bool) {
+    pub(super) fn request(&self, migration: RequestId, options: RollBackOptions) {
         self.0
-            .send_replace(RollBackState::Requested { migration, force });
+            .send_replace(RollBackState::Requested { migration, options });
     }
 
     /// Drops the result of an earlier roll-back, and stops one that has not ended the migration.
@@ -99,13 +120,15 @@ impl RollBackRequests {
 
     /// Returns whether a roll-back of `migration` is requested and has not finished.
     pub(super) fn is_requested(&self, migration: RequestId) -> bool {
-        self.force_flag(migration).is_some()
+        self.options(migration).is_some()
     }
 
-    /// Returns whether the roll-back of `current` is forced, or `None` if none is requested.
-    fn force_flag(&self, current: RequestId) -> Option<bool> {
+    /// Returns the options of the roll-back of `current`, or `None` if none is requested.
+    fn options(&self, current: RequestId) -> Option<RollBackOptions> {
         match *self.0.borrow() {
-            RollBackState::Requested { migration, force } if migration == current => Some(force),
+            RollBackState::Requested { migration, options } if migration == current => {
+                Some(options)
+            }
             _ => None,
         }
     }
@@ -190,9 +213,11 @@ struct RollBack<'a, R: Replica> {
     written: BTreeSet<String>,
 }
 
-/// Keys that can't be written back, by the reason.
+/// Keys that the keystore lacks after a pass, by the reason.
 #[derive(Default)]
 struct Obstacles {
+    /// Keys that could be written back.
+    missing: Vec<String>,
     differing: Vec<String>,
     deleted: Vec<String>,
     /// The first of the other errors that concern a single key.
@@ -200,29 +225,26 @@ struct Obstacles {
 }
 
 impl<'a, R: Replica> RollBack<'a, R> {
-    /// Writes the missing keys back, and then proposes the end of the migration.
+    /// Deals with the keys that the keystore lacks, and then proposes the end of the migration.
     async fn run(mut self) -> Result<MigrationReport, RollBackError> {
         // Every key starts as unverified. A failure here stops even a forced roll-back, which could
         // otherwise not report the keys that it may lose.
         self.unverified = self.cluster_names().await.map_err(not_verified)?;
 
         if let Err(reason) = self.ensure_keystore_has_all_keys().await {
-            if !self.is_forced() {
+            if !self.options()?.force {
                 return Err(reason);
             }
             tracing::warn!(%reason, "rolling back in spite of a problem, as requested");
         }
 
-        // Keys remain unverified at this point only if the roll-back is forced.
-        let names = self.unverified.iter().map(String::as_str);
-        for line in names.collect::<Vec<_>>().chunks(NAMES_PER_LINE_MAX) {
-            tracing::warn!(keys = line.join(", "), "the forced roll-back may lose keys");
-        }
-        self.end().await.map_err(not_verified)?;
+        let (removed, lost) = self.remove_unverified().await?;
+        self.end().await?;
 
         Ok(MigrationReport {
             written_back: TruncatedKeyList::of(&self.written),
-            may_be_lost: TruncatedKeyList::of(&self.unverified),
+            removed: TruncatedKeyList::of(&removed),
+            may_be_lost: TruncatedKeyList::of(&lost),
             ..MigrationReport::default()
         })
     }
@@ -251,16 +273,62 @@ impl<'a, R: Replica> RollBack<'a, R> {
         self.check_and_write_back().await
     }
 
-    /// Compares the unverified keys, and writes back the missing ones. Unless the roll-back is
-    /// forced, it writes nothing if the comparison finds an obstacle.
+    /// Compares the unverified keys, and writes back the missing ones if that is requested. Unless
+    /// the roll-back is forced, it writes nothing if the comparison finds an obstacle.
     async fn check_and_write_back(&mut self) -> Result<(), RollBackError> {
-        for mode in [WriteBack::DryRun, WriteBack::Write] {
-            let obstacles = self.write_back_unverified(mode).await?;
-            if !self.is_forced() {
-                obstacles.into_result()?;
+        let mut obstacles = self.write_back_unverified(WriteBack::DryRun).await?;
+        let RollBackOptions { write_back, force } = self.options()?;
+
+        if !force {
+            if !write_back && !obstacles.missing.is_empty() {
+                return Err(RollBackError::Missing {
+                    keystore: describe_store(self.pair().map_err(not_verified)?.from.store()),
+                    names: obstacles.missing,
+                });
             }
+            obstacles.check()?;
         }
-        Ok(())
+
+        if write_back {
+            obstacles = self.write_back_unverified(WriteBack::Write).await?;
+        }
+        if force { Ok(()) } else { obstacles.check() }
+    }
+
+    /// Removes the cluster's copies of the unverified keys, which only a forced roll-back may do.
+    /// Returns the names of the keys that can be restored, and of those that can't.
+    async fn remove_unverified(
+        &self,
+    ) -> Result<(BTreeSet<String>, BTreeSet<String>), RollBackError> {
+        let (mut removed, mut lost) = (BTreeSet::new(), BTreeSet::new());
+        let names = self
+            .unverified
+            .iter()
+            .map(String::as_str)
+            .collect::<Vec<_>>();
+
+        for batch in names.chunks(KEYS_PER_REMOVAL_MAX) {
+            if !self.options()?.force {
+                return Err(interrupted());
+            }
+
+            let replica = self.store.claims().replica();
+            let removal = remove_copies(replica, batch).await.map_err(not_verified)?;
+            if !removal.restorable.is_empty() {
+                let keys = removal.restorable.join(", ");
+                tracing::warn!(
+                    keys,
+                    "the forced roll-back has removed keys, which can be restored"
+                );
+            }
+            if !removal.not_kept.is_empty() {
+                let keys = removal.not_kept.join(", ");
+                tracing::warn!(keys, "the forced roll-back may lose keys");
+            }
+            removed.extend(removal.restorable);
+            lost.extend(removal.not_kept);
+        }
+        Ok((removed, lost))
     }
 
     /// Looks up or writes back each unverified key, several at a time. Stops if a keystore fails as
@@ -282,7 +350,9 @@ impl<'a, R: Replica> RollBack<'a, R> {
                     self.unverified.remove(&name);
                 }
                 // Only the cluster has the key. It stays unverified until it is written back.
-                Ok(WriteBackFinding::OnlyInTarget) if mode == WriteBack::DryRun => {}
+                Ok(WriteBackFinding::OnlyInTarget) if mode == WriteBack::DryRun => {
+                    obstacles.missing.push(name);
+                }
                 Ok(WriteBackFinding::OnlyInTarget) => {
                     tracing::warn!(key = %name, "wrote a key back that only the cluster had");
                     self.unverified.remove(&name);
@@ -300,37 +370,32 @@ impl<'a, R: Replica> RollBack<'a, R> {
         Ok(obstacles)
     }
 
-    /// Proposes the end of the migration. Fails if the request was withdrawn, if it was repeated
-    /// without `--force` while keys are unverified, or if a reload has replaced the keystore that
-    /// was compared.
-    async fn end(&self) -> Result<(), StoreError> {
-        let is_allowed = match self.progress.roll_back.force_flag(self.migration) {
-            Some(is_forced) => is_forced || self.unverified.is_empty(),
-            // The request was withdrawn.
-            None => false,
-        };
-        if !is_allowed || self.store.is_closed() {
-            return Err(cluster_unavailable("the roll-back was interrupted"));
+    /// Proposes the end of the migration. Fails if the request was withdrawn, or if it was repeated
+    /// without `--force` while keys are unverified.
+    async fn end(&self) -> Result<(), RollBackError> {
+        if !self.options()?.force && !self.unverified.is_empty() {
+            return Err(interrupted());
         }
 
         let op = Op::EndMigration {
             id: self.migration,
             cut_over: false,
         };
-        let id = request_id().map_err(propose_error)?;
-        self.store
-            .claims()
-            .replica()
-            .propose(id, op)
-            .await
-            .map(drop)
-            .map_err(propose_error)
+        let replica = self.store.claims().replica();
+        let proposal = async { replica.propose(request_id()?, op).await };
+        match proposal.await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(not_verified(propose_error(error))),
+        }
     }
 
-    /// Returns whether the roll-back is forced. The operator may repeat the request with `--force`
-    /// while it runs.
-    fn is_forced(&self) -> bool {
-        self.progress.roll_back.force_flag(self.migration) == Some(true)
+    /// Returns the current options: the operator may repeat the request with others while it runs.
+    /// Fails if the request was withdrawn, or a reload has replaced the keystore that was compared.
+    fn options(&self) -> Result<RollBackOptions, RollBackError> {
+        let options = self.progress.roll_back.options(self.migration);
+        options
+            .filter(|_| !self.store.is_closed())
+            .ok_or_else(interrupted)
     }
 
     /// Returns the names of all keys that the cluster stores.
@@ -354,16 +419,14 @@ impl<'a, R: Replica> RollBack<'a, R> {
 }
 
 impl Obstacles {
-    fn into_result(self) -> Result<(), RollBackError> {
+    /// Fails if a key can't be written back.
+    fn check(&self) -> Result<(), RollBackError> {
         if !self.differing.is_empty() {
-            Err(RollBackError::Differs(self.differing))
+            Err(RollBackError::Differs(self.differing.clone()))
         } else if !self.deleted.is_empty() {
-            Err(RollBackError::Deleted(self.deleted))
+            Err(RollBackError::Deleted(self.deleted.clone()))
         } else {
-            match self.failure {
-                Some(failure) => Err(failure),
-                None => Ok(()),
-            }
+            self.failure.clone().map_or(Ok(()), Err)
         }
     }
 }
@@ -393,4 +456,8 @@ async fn write_back<R: Replica>(
 
 fn not_verified(cause: impl ToString) -> RollBackError {
     RollBackError::NotVerified(cause.to_string())
+}
+
+fn interrupted() -> RollBackError {
+    not_verified("the roll-back was interrupted")
 }

@@ -135,6 +135,10 @@ impl KeyStore for UncheckedKeyStore {
         Box::pin(async move { self.check(None).await?.list(prefix, start, limit).await })
     }
 
+    fn check_listing_is_whole(&self) -> StoreFuture<'_, ()> {
+        self.store.check_listing_is_whole()
+    }
+
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
         Box::pin(async move { self.check(None).await?.sample(limit).await })
     }

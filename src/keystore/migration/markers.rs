@@ -160,7 +160,7 @@ pub(super) fn marker_text(
 }
 
 /// Returns the kind, location and folder of `store`, without passwords.
-pub(super) fn describe_store(store: &dyn KeyStore) -> String {
+pub fn describe_store(store: &dyn KeyStore) -> String {
     let description = store.describe();
     match description.folder.as_str() {
         "" => description.to_string(),

@@ -13,5 +13,5 @@ pub use live::{
     CutOverError, LiveMigration, MigrationStartError, MigrationView, can_serve_alone, check_pair,
     ensure_distinct, ensure_pair,
 };
-pub use markers::{KeystoreUnusable, check_usable, mark_complete, mark_incomplete};
+pub use markers::{KeystoreUnusable, check_usable, describe_store, mark_complete, mark_incomplete};
 pub use progress::{CopyProgress, CopyState};

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::conflict::{Conflict, ReconcileOutcome};
 use super::markers::describe_store;
 use super::progress::{CopyProgress, CopyState};
-use crate::comparison::{all_names, list_all, whole_listing};
+use crate::comparison::{all_names, list_all, source_listing};
 use crate::unavailable::cluster_unavailable;
 use crate::{KeyStore, StoreError};
 
@@ -85,7 +85,7 @@ pub async fn compare_all(
         logged_at: Instant::now(),
     };
 
-    let listing = whole_listing(copier.source()).await?;
+    let listing = source_listing(copier.source()).await?;
     // The keystore lists expired entries separately. They count as deleted keys, and are skipped.
     for name in &listing.expired {
         progress.count(name, ReconcileOutcome::Skipped(SkipReason::Deleted));

@@ -79,6 +79,12 @@ pub trait RemoteStore: Send + Sync + 'static {
         async { Ok((self.names(usize::MAX).await?, Vec::new())) }
     }
 
+    /// Implements [`KeyStore::check_listing_is_whole`]. Only a service whose policies can cut a
+    /// listing short overrides this method.
+    fn check_listing_limit(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
+        ready(Ok(()))
+    }
+
     /// Checks that the service responds, and returns how long that took.
     fn health(&self) -> impl Future<Output = Result<Duration, StoreError>> + Send {
         rest::check_reachable(Self::NAME, self.client())
@@ -160,6 +166,10 @@ impl<S: RemoteStore> KeyStore for S {
             };
             Ok(process_names(count, select).await)
         })
+    }
+
+    fn check_listing_is_whole(&self) -> StoreFuture<'_, ()> {
+        Box::pin(self.check_listing_limit())
     }
 
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {

@@ -3,6 +3,10 @@
 //! A policy of OpenBao can limit the size of a listing (`pagination_limit`), and the response does
 //! not show that it is incomplete. So the names after the last one are requested until no new name
 //! comes. HashiCorp Vault has no pages, and repeats the whole listing instead.
+//!
+//! If the policy also filters listings, a page of hidden entries looks like the end, and no client
+//! can get past it. No response shows whether there is a filter. A move of keys must not miss any,
+//! so it refuses a policy with a limit, which it detects with [`ONE_PAGE`].
 
 use std::collections::BTreeSet;
 
@@ -14,6 +18,13 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Query string of the first page.
 pub(super) const FIRST_PAGE: &str = "?list=true";
+
+/// Query string of a page with all entries. A policy with a `pagination_limit` denies it with 403.
+pub(super) const ONE_PAGE: &str = "?list=true&limit=1000000000";
+
+/// Reason why a move refuses a token that may list [`FIRST_PAGE`], but not [`ONE_PAGE`].
+pub(super) const LIMITED_LISTING: &str = "a policy of the token has a pagination_limit, under \
+    which a listing can end early without notice; remove the limit until the move is complete";
 
 /// Returns the sorted entries of a folder, or at least `enough` names of keys among them. The names
 /// of subfolders end with a slash.

@@ -53,7 +53,7 @@ use api::{Api, STORE, failed, refused};
 pub use config::{KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit};
 use engine::Engine;
 pub use kv_source::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
-use listing::{FIRST_PAGE, all_entries};
+use listing::{FIRST_PAGE, LIMITED_LISTING, ONE_PAGE, all_entries};
 use path::{KvVersion, Layout};
 use progress::Freshness;
 use read::{EntryState, StoredText, pruned_error, soft_deleted_error};
@@ -145,16 +145,18 @@ impl VaultStore {
         waiter.run_while(may_retry, || self.page(&query)).await
     }
 
-    /// Returns the entries on the page of the listing that `query` selects.
-    async fn page(&self, query: &str) -> Result<Vec<String>, StoreError> {
+    async fn request_page(&self, query: &str) -> Result<RemoteResponse, StoreError> {
         let request = Request::new(Method::GET, self.layout.folder() + query)
             .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let response = self
-            .api
+        self.api
             .call_newest(request)
             .await
-            .map_err(|error| error.into_store(STORE))?;
+            .map_err(|error| error.into_store(STORE))
+    }
 
+    /// Returns the entries on the page of the listing that `query` selects.
+    async fn page(&self, query: &str) -> Result<Vec<String>, StoreError> {
+        let response = self.request_page(query).await?;
         if !matches!(response.status, 200 | 404) {
             return Err(refused(&response, "list keys"));
         }
@@ -258,6 +260,20 @@ impl RemoteStore for VaultStore {
         let mut names = listing?;
         names.retain(|name| !name.ends_with('/'));
         Ok(names)
+    }
+
+    async fn check_listing_limit(&self) -> Result<(), StoreError> {
+        // Only the status matters, so skip the names of keys, which all sort before `~`.
+        let response = self.request_page(&format!("{ONE_PAGE}&after=~")).await?;
+        match response.status {
+            200 | 404 => Ok(()),
+            403 => {
+                // This fails too if the token may not list the keys at all.
+                self.page(FIRST_PAGE).await?;
+                Err(StoreError::Refused(format!("{STORE}: {LIMITED_LISTING}")))
+            }
+            _ => Err(refused(&response, "list keys")),
+        }
     }
 
     /// Checks each server until it finds an unsealed one.

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 
 use super::active::ActiveNode;
 use super::api::{STORE, in_namespace, refusal, with_token};
-use super::listing::all_entries;
+use super::listing::{FIRST_PAGE, LIMITED_LISTING, ONE_PAGE};
 use super::path::engine_path;
 use super::progress::{Freshness, ReplicationProgress};
 use super::wire::{Names, Reply};
@@ -136,18 +136,34 @@ impl SourceEngine {
         }
     }
 
-    /// Returns all entries of the folder at the URL path `folder`. A missing folder has none.
+    /// Returns all entries of the folder at the URL path `folder`. A missing folder has none. Fails
+    /// if a policy limits listings.
     pub(super) async fn list(&self, folder: &str, what: &str) -> Result<Vec<String>, RemoteError> {
-        let fetch = |query| async move {
+        let fetch = async |query| {
             let request = Request::new(Method::GET, format!("{folder}{query}"));
             match self.send(request, what).await {
                 Err(RemoteError::Refused { status: 404, .. }) => Ok(Vec::new()),
                 response => Ok(data::<Names>(&response?)?.keys),
             }
         };
-        let entries_max = usize::MAX;
-        let keep_error = |error: RemoteError| error;
-        all_entries(entries_max, keep_error, fetch).await
+
+        match fetch(ONE_PAGE).await {
+            Err(RemoteError::Refused {
+                what,
+                status: status @ 403,
+                ..
+            }) => {
+                // This fails too if the token may not list the folder at all.
+                fetch(FIRST_PAGE).await?;
+                let message = LIMITED_LISTING.to_owned();
+                Err(RemoteError::Refused {
+                    what,
+                    status,
+                    message,
+                })
+            }
+            entries => entries,
+        }
     }
 
     async fn send_to_active_node(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {

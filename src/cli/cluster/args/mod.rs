@@ -198,8 +198,8 @@ pub(crate) enum MigrateCommand {
     /// Abort the migration and keep the old location
     #[command(
         override_usage = "kes cluster migrate roll-back [options]",
-        after_help = "After 'into-cluster', keys that only the cluster has are first written back \
-                      to the keystore.\nIf that is not possible, the command changes nothing.\n\n\
+        after_help = "After 'into-cluster', the command changes nothing if the keystore lacks keys \
+                      of the cluster.\nIt names them, so that you can choose an option.\n\n\
                       Examples:\n    $ kes cluster migrate roll-back"
     )]
     RollBack(RollBackArgs),
@@ -208,7 +208,10 @@ pub(crate) enum MigrateCommand {
 /// Flags of `kes cluster migrate roll-back`.
 #[derive(Args)]
 pub(crate) struct RollBackArgs {
-    /// Roll back even if keys cannot be written back. They may be lost, and are named
+    /// Write the keys that only the cluster has to the keystore
+    #[arg(long)]
+    pub(crate) write_back: bool,
+    /// Remove the keys that the keystore is not seen to have; they can be restored for 30 days
     #[arg(short, long)]
     pub(crate) force: bool,
     #[command(flatten)]

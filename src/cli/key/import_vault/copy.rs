@@ -19,7 +19,7 @@ use keswick_crypto::vault::{
     VaultVersions, check_signing_key,
 };
 use keswick_providers::vault::{TransitKeyInfo, TransitSource};
-use keswick_wire::error::KEY_EXISTS;
+use keswick_wire::error::{KEY_EXISTS, KEY_REMOVED};
 use keswick_wire::transit::BackupRequest;
 
 use super::args::ImportVaultArgs;
@@ -219,7 +219,7 @@ impl Copier<'_> {
 
     /// Compares `request` with the cluster, without changing anything. Returns `true` if the
     /// cluster has a matching key `name`, and `false` if it could import one. Fails if it has a
-    /// different key, or could not import this one.
+    /// different key, has removed the key, or could not import this one.
     async fn cluster_has_match(
         &self,
         name: &str,
@@ -231,6 +231,13 @@ impl Copier<'_> {
             .compare_backup(name, request, is_signing_key)
             .await
         {
+            Err(error) if error.is_api(404, KEY_REMOVED) => {
+                if self.args.source.include_removed {
+                    Ok(false)
+                } else {
+                    Err(CopyError::Removed)
+                }
+            }
             // A server that can't import signing keys may still import the encryption keys, so
             // these two errors concern only this key.
             Err(error) if is_signing_key && error.status() == Some(406) => Err(CopyError::Single(

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::LiveMigration;
 use super::fallback::FallbackKeyStore;
-use crate::comparison::{KeyComparison, all_names, compare_keys, find_keys, whole_listing};
+use crate::comparison::{KeyComparison, all_names, compare_keys, find_keys, source_listing};
 use crate::limits::LIVE_CUT_OVER_TIMEOUT;
 use crate::migration::markers::{self, Certainty};
 use crate::quota::QuotaWaiter;
@@ -162,7 +162,7 @@ impl LiveMigration {
     /// Returns the names of keys that seem to differ between the old keystore and `next`. Changes
     /// in progress can cause that. Also records the entries that the migration leaves out.
     async fn find_doubtful_keys(&self, next: &dyn KeyStore) -> Result<Vec<String>, StoreError> {
-        let listing = whole_listing(&*self.from).await?;
+        let listing = source_listing(&*self.from).await?;
         let mut skipped = SkippedEntries::default();
         // The keystore lists expired entries separately. They count as deleted keys.
         for name in &listing.expired {

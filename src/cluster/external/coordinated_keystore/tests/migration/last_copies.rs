@@ -7,15 +7,29 @@
 use keswick_wire::migration::MigrationReport;
 
 use super::*;
-use crate::migration::RollBackError;
+use crate::migration::{RollBackError, RollBackOptions};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
+
+const PLAIN: RollBackOptions = RollBackOptions {
+    write_back: false,
+    force: false,
+};
+const WRITE_BACK: RollBackOptions = RollBackOptions {
+    write_back: true,
+    ..PLAIN
+};
+const FORCE: RollBackOptions = RollBackOptions {
+    force: true,
+    ..PLAIN
+};
 
 impl MigrationFixture {
     /// Returns a cluster that has copied [`KEYS`] from the external keystore, and stays in
     /// `final_step`. If that step is `Copying`, a damaged key keeps the migration from completing.
     async fn with_copied_keys(final_step: MigrationStep) -> Self {
         let fixture = Self::with_external_keys();
+        test_samples::raise_level(fixture.leader_node()).await;
         fixture.external.allow_recreated_values();
         for key in KEYS {
             fixture.put(key, value(key.as_bytes())).await;
@@ -51,20 +65,31 @@ impl MigrationFixture {
         self.external.delete(name(key)).await.expect("deleted");
     }
 
-    async fn roll_back(&self) -> Result<MigrationReport, RollBackError> {
-        self.request_roll_back(/* force */ false).await
+    async fn assert_keystore_lacks(&self, key: &str) {
+        let found = self.external.get(name(key)).await;
+        assert!(matches!(found, Err(StoreError::NotFound)), "{key}");
     }
 
-    async fn force_roll_back(&self) -> Result<MigrationReport, RollBackError> {
-        self.request_roll_back(/* force */ true).await
+    /// Restores the removed key `key`, which writes it to the keystore.
+    async fn restore(&self, key: &str) {
+        let newest = |state: &State| state.removed_keys_of(key).next().map(|(id, _)| id);
+        let id = self
+            .leader_node()
+            .with_state(newest)
+            .expect("a removed key");
+        let change = Change::Restore(Deleted::Key(id), RestoreMode::OriginalName);
+        self.leader_store()
+            .change(&KeyCommand::new(name(key), change))
+            .await
+            .expect("restored");
     }
 
     /// Requests a roll-back on the follower, and waits until it has ended or is refused.
-    async fn request_roll_back(&self, force: bool) -> Result<MigrationReport, RollBackError> {
+    async fn roll_back(&self, options: RollBackOptions) -> Result<MigrationReport, RollBackError> {
         let KeyLocation::Migrating(migration) = key_location(self.follower_node()) else {
             panic!("no migration");
         };
-        let report = self.progress.roll_back(migration.id, force).await?;
+        let report = self.progress.roll_back(migration.id, options).await?;
         until(|| self.nodes.iter().all(|node| step(node).is_none())).await;
         Ok(report)
     }
@@ -76,13 +101,17 @@ impl MigrationFixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_roll_back_writes_back_the_keys_that_only_the_cluster_has() {
+async fn a_roll_back_writes_back_the_keys_that_only_the_cluster_has_only_on_request() {
     for final_step in [MigrationStep::Complete, MigrationStep::Copying] {
         let fixture = MigrationFixture::with_copied_keys(final_step).await;
         fixture.lose("a").await;
         fixture.lose("c").await;
 
-        let report = fixture.roll_back().await.expect("rolled back");
+        let refused = fixture.roll_back(PLAIN).await.expect_err("refused");
+        assert!(matches!(&refused, RollBackError::Missing { names, .. } if *names == ["a", "c"]));
+        fixture.assert_keystore_lacks("a").await;
+
+        let report = fixture.roll_back(WRITE_BACK).await.expect("rolled back");
 
         assert_eq!(report.written_back.names, ["a", "c"]);
         assert!(report.may_be_lost.is_empty());
@@ -93,18 +122,30 @@ async fn a_roll_back_writes_back_the_keys_that_only_the_cluster_has() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_forced_roll_back_writes_nothing_and_keeps_the_keys_restorable() {
+    let fixture = MigrationFixture::with_copied_keys(MigrationStep::Complete).await;
+    fixture.lose("a").await;
+
+    let report = fixture.roll_back(FORCE).await.expect("rolled back");
+
+    assert_eq!(report.removed.names, ["a"]);
+    assert!(report.written_back.is_empty() && report.may_be_lost.is_empty());
+    fixture.assert_keystore_lacks("a").await;
+
+    fixture.restore("a").await;
+    fixture.assert_serves("a", "a").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_name_with_two_values_prevents_a_roll_back_and_every_write() {
     let fixture = MigrationFixture::with_copied_keys(MigrationStep::Complete).await;
     fixture.lose("a").await;
     fixture.lose("b").await;
     fixture.put("b", value(b"other")).await;
 
-    let refused = fixture.roll_back().await.expect_err("refused");
+    let refused = fixture.roll_back(WRITE_BACK).await.expect_err("refused");
     assert!(matches!(&refused, RollBackError::Differs(names) if *names == ["b"]));
-    assert!(matches!(
-        fixture.external.get(name("a")).await,
-        Err(StoreError::NotFound)
-    ));
+    fixture.assert_keystore_lacks("a").await;
     assert_eq!(step(fixture.leader_node()), Some(MigrationStep::Complete));
     let status = fixture
         .progress
@@ -112,9 +153,13 @@ async fn a_name_with_two_values_prevents_a_roll_back_and_every_write() {
         .expect("a status");
     assert_eq!(status.problem, refused.to_string());
 
-    let report = fixture.force_roll_back().await.expect("rolled back");
+    let both = RollBackOptions {
+        force: true,
+        ..WRITE_BACK
+    };
+    let report = fixture.roll_back(both).await.expect("rolled back");
     assert_eq!(report.written_back.names, ["a"]);
-    assert_eq!(report.may_be_lost.names, ["b"]);
+    assert_eq!(report.removed.names, ["b"]);
     fixture.assert_serves("a", "a").await;
     fixture.assert_serves("b", "other").await;
 }
@@ -124,15 +169,15 @@ async fn a_roll_back_without_the_keystore_requires_force_and_names_all_keys() {
     let fixture = MigrationFixture::with_copied_keys(MigrationStep::Complete).await;
     fixture.external.set_down(true);
 
-    let refused = fixture.roll_back().await.expect_err("refused");
+    let refused = fixture.roll_back(PLAIN).await.expect_err("refused");
     assert!(
         matches!(refused, RollBackError::NotVerified(_)),
         "{refused}"
     );
     fixture.assert_serves("a", "a").await;
 
-    let report = fixture.force_roll_back().await.expect("rolled back");
-    assert_eq!(report.may_be_lost.names, KEYS);
+    let report = fixture.roll_back(FORCE).await.expect("rolled back");
+    assert_eq!(report.removed.names, KEYS);
 }
 
 #[tokio::test(start_paused = true)]
