@@ -108,15 +108,20 @@ async fn an_import_keeps_numbers_and_times_and_overwrites_nothing() {
         &["1 copied"],
     );
 
+    // A removed secret that is no copy must not pass for one.
+    kv.send("DELETE metadata/taken", Value::Null).await;
+    assert_kes(node, &import("secret taken"), 3, &["--include-removed"]);
+
     // A merge recognizes the copy of another import.
     node.kes_ok("cluster snapshot save backup");
-    found_again(node, 6).await;
+    found_again(node).await;
     node.kes_ok(&import("secret good/"));
     node.kes_ok("cluster snapshot merge backup");
 
     // A later copy is not the same, because it lacks a version that the source has dropped since.
     put("good/dropped", "5");
-    found_again(node, 6).await;
+    assert_kes(node, &import("secret good/"), 3, &["version 2 is readable"]);
+    found_again(node).await;
     node.kes_ok(&import("secret good/"));
     assert_kes(
         node,

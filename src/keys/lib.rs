@@ -41,7 +41,7 @@ mod signing;
 #[cfg(test)]
 mod tests;
 mod transit;
-mod vault_import;
+pub mod vault_import;
 mod without_quorum;
 
 pub use audit_details::add_removed_id;

@@ -171,19 +171,13 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
             format!("version {number} is missing, because it was removed from the cluster")
         })?;
 
-        let cause = match (decode(value)?, source.version(number)) {
-            (AnyVersion::Encryption(actual), Some(AnyVersion::Encryption(expected)))
-                if has_same_secrets(&actual, &expected) =>
-            {
-                continue;
-            }
-            (AnyVersion::Signing(actual), Some(AnyVersion::Signing(expected)))
-                if actual.public_key == expected.public_key =>
-            {
-                continue;
-            }
-            (AnyVersion::Encryption(_), _) => "another imported key has this name",
-            (AnyVersion::Signing(_), _) => {
+        if is_version_of(source, number, value) {
+            continue;
+        }
+
+        let cause = match decode(value)? {
+            AnyVersion::Encryption(_) => "another imported key has this name",
+            AnyVersion::Signing(_) => {
                 "another signing key has this name, or both sides have rotated the key"
             }
         };
@@ -191,6 +185,19 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
     }
 
     Ok(())
+}
+
+/// Returns whether the encoded key version `value` is version `number` of the backup `source`.
+pub fn is_version_of(source: &VaultKey, number: u32, value: &SecretBytes) -> bool {
+    match (AnyVersion::decode(value.expose()), source.version(number)) {
+        (Ok(AnyVersion::Encryption(actual)), Some(AnyVersion::Encryption(expected))) => {
+            has_same_secrets(&actual, &expected)
+        }
+        (Ok(AnyVersion::Signing(actual)), Some(AnyVersion::Signing(expected))) => {
+            actual.public_key == expected.public_key
+        }
+        _ => false,
+    }
 }
 
 /// Returns the encoded version `number` of `stored`, or `None` if it is missing, removed or erased.

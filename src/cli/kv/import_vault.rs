@@ -17,7 +17,7 @@ use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_http_client::RemoteError;
 use keswick_providers::vault::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
-use keswick_wire::kv::ListingKind;
+use keswick_wire::kv::{ListedSecret, ListingKind};
 
 use super::args::KvImportArgs;
 use super::parse_prefix;
@@ -61,9 +61,9 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
     }
 
     let removed = if args.source.include_removed {
-        BTreeSet::new()
+        Vec::new()
     } else {
-        removed_paths(&cluster, &format!("{mount}/{prefix}"))
+        removed_secrets(&cluster, &format!("{mount}/{prefix}"))
             .await
             .or_failure("cluster: ")?
     };
@@ -84,26 +84,38 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
     copy_all("Secret", args.common.json, copies).await
 }
 
-/// Returns each `MOUNT/PATH` with `prefix` at which the cluster has a removed secret, but no
-/// current one.
-async fn removed_paths(cluster: &Client, prefix: &str) -> Result<BTreeSet<String>, ClientError> {
+/// Returns the cluster's removed secrets with `prefix` whose path has no current secret.
+async fn removed_secrets(cluster: &Client, prefix: &str) -> Result<Vec<ListedSecret>, ClientError> {
     let removed = cluster.list_secrets(ListingKind::Removed, prefix).await?;
-    let mut paths = removed
-        .secrets
-        .into_iter()
-        .map(|secret| secret.path)
-        .collect::<BTreeSet<_>>();
-
-    if !paths.is_empty() {
-        for current in cluster
-            .list_secrets(ListingKind::Current, prefix)
-            .await?
-            .secrets
-        {
-            paths.remove(&current.path);
-        }
+    let mut removed = removed.secrets;
+    if !removed.is_empty() {
+        let current = cluster.list_secrets(ListingKind::Current, prefix).await?;
+        let paths: BTreeSet<_> = current.secrets.iter().map(|secret| &secret.path).collect();
+        removed.retain(|secret| !paths.contains(&secret.path));
     }
-    Ok(paths)
+    Ok(removed)
+}
+
+/// Fails if one of the `removed` secrets has the `path`. It counts as a copy of the source's secret
+/// if both have the same creation time for its highest version, which an import keeps.
+fn check_not_removed(
+    removed: &[ListedSecret],
+    path: &str,
+    source: &KvMetadata,
+) -> Result<(), CopyError> {
+    let mut result = Ok(());
+    for secret in removed.iter().filter(|secret| secret.path == path) {
+        let version = source.versions.get(&secret.version);
+        let created = version.and_then(|version| Timestamp::parse_rfc3339(&version.created_time));
+        if created == Timestamp::parse_rfc3339(&secret.written_at) {
+            return Err(CopyError::Removed);
+        }
+
+        let reason = "the cluster has removed a different or changed secret with this path; add \
+                      --include-removed to copy the source's";
+        result = Err(CopyError::Single(reason.to_owned()));
+    }
+    result
 }
 
 /// The versions of one secret at the source.
@@ -119,8 +131,8 @@ struct Copier<'a> {
     source: KvSource,
     cluster: Client,
     mount: &'a str,
-    /// Each `MOUNT/PATH` that is skipped, because its secret was removed in the cluster.
-    removed: BTreeSet<String>,
+    /// The removed secrets that keep their paths from being copied.
+    removed: Vec<ListedSecret>,
     args: &'a KvImportArgs,
 }
 
@@ -185,11 +197,8 @@ impl Copier<'_> {
         }
 
         let target = SecretPath::parse(&format!("{}/{path}", self.mount))?;
-        if self.removed.contains(&target.to_string()) {
-            return Err(CopyError::Removed);
-        }
-
         let metadata = self.source.metadata(path).await?;
+        check_not_removed(&self.removed, &target.to_string(), &metadata)?;
         warn_of_settings(&target.to_string(), &metadata.settings);
         if metadata.current_version == 0 {
             return Ok(CopyOutcome::skipped("it has no version"));

@@ -146,12 +146,6 @@ impl<R: Replica> SecretStore<R> {
     ) -> Result<(), SecretError> {
         let conflict = |text| Err(SecretError::Conflict(text));
         let highest = state.latest_version(name).unwrap_or(0);
-        let count = source.len();
-        if count != highest as usize {
-            return conflict(format!(
-                "the highest version is {highest}, but {count} at the source"
-            ));
-        }
 
         for (number, (_, json)) in (FIRST_VERSION..=highest).zip(source) {
             let status = metadata_of(state, name, number)?.status;
@@ -170,6 +164,14 @@ impl<R: Replica> SecretStore<R> {
             {
                 return conflict(format!("version {number} has another value"));
             }
+        }
+
+        // Check this last: a version that only the cluster can still read matters more.
+        let count = source.len();
+        if count != highest as usize {
+            return conflict(format!(
+                "the highest version is {highest}, but {count} at the source"
+            ));
         }
 
         Ok(())
