@@ -343,7 +343,7 @@ async fn an_open_connection_is_refused_once_its_certificate_has_expired() {
     // On a busy machine, the certificate can expire before its first request.
     let status = Request::new("GET", "/v1/status");
     let wait = Wait::up_to(WAIT_TIMEOUT);
-    let mut connection = loop {
+    let (mut connection, mut log) = loop {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.not_after = (SystemTime::now() + Duration::from_secs(3)).into();
@@ -355,13 +355,16 @@ async fn an_open_connection_is_refused_once_its_certificate_has_expired() {
         ];
         let client = ClientSettings::with(server.port, Credentials::new(&key, chain));
 
-        if let Ok(mut connection) = client.connect().await
+        if let Ok(mut log) = client.connect().await
+            && let Ok(mut connection) = client.connect().await
             && connection
                 .exchange(&status)
                 .await
                 .is_ok_and(|response| response.status == 200)
         {
-            break connection;
+            log.send(b"GET /v1/log/error HTTP/1.1\r\nHost: x\r\n\r\n")
+                .await;
+            break (connection, log);
         }
         wait.retry("the certificate is not accepted").await;
     };
@@ -377,6 +380,14 @@ async fn an_open_connection_is_refused_once_its_certificate_has_expired() {
         wait.retry("the expired certificate is accepted").await;
     };
     assert!(refusal.contains("no longer trusted"), "{refusal}");
+
+    // A log stream ends too.
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    log.read_all(deadline.into()).await;
+    assert!(
+        std::time::Instant::now() < deadline,
+        "the stream is still open"
+    );
 }
 
 /// `openssl x509 -req` creates X.509 version 1 certificates by default.

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use keswick_access::{AuthenticationError, Peer};
 use keswick_base::clock::Timestamp;
@@ -67,6 +68,13 @@ impl ClientChain {
             self.record_acceptance(tls, began);
         }
         is_accepted
+    }
+
+    /// Returns the time until a certificate expires, or `None` if they are not verified.
+    pub(super) fn time_until_expiry(&self) -> Option<Duration> {
+        // A certificate is still valid during the second that it names.
+        let seconds = self.accepted_until.get()? + 1 - Timestamp::now().seconds;
+        Some(Duration::from_secs(seconds.try_into().unwrap_or(0)))
     }
 
     /// Records that `tls` has accepted the certificates, in a verification that `began` at that

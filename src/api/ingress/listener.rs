@@ -19,7 +19,7 @@ use keswick_base::tasks::published::Published;
 use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_crypto::tls::error_text::cause_text;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
-use keswick_wire::released_texts::TLS_ALERT_PREFIX;
+use keswick_wire::message_texts::TLS_ALERT_PREFIX;
 use rustls::ServerConfig;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::TcpStream;

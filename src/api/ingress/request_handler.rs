@@ -273,8 +273,12 @@ impl RequestHandler {
                 .headers
                 .push(("Retry-After", RETRY_AFTER_SECONDS.to_owned()));
         }
-        if let ReplyBody::Stream(_) = reply.body {
+        if let ReplyBody::Stream(stream) = reply.body {
             connection.has_stream.set(true);
+            reply.body = ReplyBody::Stream(match connection.chain.time_until_expiry() {
+                Some(time_left) => stream.aborted_after(time_left),
+                None => stream,
+            });
         }
 
         // Read and discard the body of a request that was rejected without it.

@@ -2,9 +2,11 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::{StreamExt as _, stream};
 use keswick_base::secret::SecretBytes;
 
 /// An HTTP response.
@@ -45,6 +47,22 @@ impl StreamBody {
     /// stream.
     pub fn new(chunks: impl Stream<Item = Result<Bytes, StreamAborted>> + Send + 'static) -> Self {
         Self(Box::pin(chunks))
+    }
+
+    /// Returns this body, which is aborted if it has not ended after `limit`.
+    pub(crate) fn aborted_after(self, limit: Duration) -> Self {
+        let timer = Box::pin(tokio::time::sleep(limit));
+        Self::new(stream::unfold(
+            (self, timer),
+            async |(mut body, mut timer)| {
+                let chunk = tokio::select! {
+                    biased;
+                    () = &mut timer => Err(StreamAborted),
+                    chunk = body.next() => chunk?,
+                };
+                Some((chunk, (body, timer)))
+            },
+        ))
     }
 }
 
