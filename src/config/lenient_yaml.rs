@@ -3,57 +3,9 @@
 //! The parser of MinIO KES doesn't require whitespace before a comment, and allows tabs as
 //! indentation inside brackets. This module rewrites such a construct to standard YAML without
 //! changing line numbers, and the text is then parsed again.
-//!
-//! Control characters are also accepted, as in the first releases. They appear in comments after a
-//! faulty encoding conversion.
 
 use granit_parser::{ErrorKind, ScanError, Scanner, StrInput, TokenType};
 use zeroize::Zeroizing;
-
-/// First private-use code point that serves as a placeholder for a control character. The parser
-/// rejects control characters even in comments.
-const PLACEHOLDER_BASE: u32 = 0x10_ff00;
-
-/// Replaces the control characters in `text` with placeholders. Returns `None` if there are no
-/// control characters.
-pub(crate) fn mask_control_chars(text: &str) -> Option<Zeroizing<String>> {
-    let has_any = text.chars().any(|char| mask_control_char(char) != char);
-    has_any.then(|| map_chars(text, mask_control_char))
-}
-
-/// Restores the control characters that [`mask_control_chars`] replaced.
-pub(crate) fn unmask_control_chars(text: &str) -> Zeroizing<String> {
-    map_chars(text, |char| {
-        u32::from(char)
-            .checked_sub(PLACEHOLDER_BASE)
-            .and_then(char::from_u32)
-            .filter(|replaced| mask_control_char(*replaced) == char)
-            .unwrap_or(char)
-    })
-}
-
-fn mask_control_char(char: char) -> char {
-    match char {
-        // Keep whitespace and line breaks, which are significant. Keep NUL so that the parser
-        // rejects it: a power failure can leave zero bytes in a file.
-        '\t' | '\n' | '\r' | '\u{85}' | '\0' => char,
-        _ if char.is_control() => {
-            char::from_u32(PLACEHOLDER_BASE + u32::from(char)).unwrap_or(char)
-        }
-        _ => char,
-    }
-}
-
-/// Applies `map` to each character. Allocates only once, so that reallocation can't leave copies of
-/// secrets in memory.
-fn map_chars(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
-    let bytes = text.chars().map(|char| map(char).len_utf8()).sum();
-    let mut mapped = Zeroizing::new(String::with_capacity(bytes));
-    for char in text.chars() {
-        mapped.push(map(char));
-    }
-    mapped
-}
 
 /// Returns a copy of `text` with the syntax error fixed. Returns `None` if MinIO KES doesn't
 /// tolerate this error either.

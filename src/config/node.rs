@@ -236,7 +236,7 @@ pub(crate) struct Document {
 /// invalid YAML, is nested too deeply, or has a recursive alias.
 pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut fixed_text = lenient_yaml::mask_control_chars(text);
+    let mut fixed_text: Option<Zeroizing<String>> = None;
     let mut bytes_left = PARSED_BYTES_MAX;
 
     // Each pass fixes one syntax error that MinIO KES tolerates, and then starts over.
@@ -353,7 +353,7 @@ impl Builder {
                     _ => Tag::Str,
                 });
 
-                let text = lenient_yaml::unmask_control_chars(text);
+                let text = Zeroizing::new(text.to_string());
                 let kind = Kind::Scalar(Scalar { text, tag });
                 Ok(self.complete(anchor_id, Node { at, kind, depth: 0 }))
             }
@@ -584,16 +584,10 @@ mod tests {
 
     /// The control character U+0092 results from misreading a Windows-1252 apostrophe.
     #[test]
-    fn control_characters_are_accepted() {
-        let fingerprint = |text: &str| {
-            let root = parse_document(text).expect(text);
-            root.fingerprint().expect("small")
-        };
-        let commented = "# don\u{92}t\na: b # \u{1b}[0m\nc: d";
-        assert_eq!(fingerprint(commented), fingerprint("a: b\nc: d"));
-        let raw = "a: b\u{7f}\nc: '\u{1b}'";
-        assert_eq!(fingerprint(raw), fingerprint("a: \"b\\x7f\"\nc: \"\\e\""));
-        assert!(parse_document("a: b\0c").is_err());
+    fn a_control_character_is_reported_with_its_line() {
+        let message = error("a: b\n# don\u{92}t\nc: d");
+        assert!(message.starts_with("yaml: line 2: "), "{message}");
+        assert!(message.contains("character"), "{message}");
     }
 
     #[test]

@@ -16,13 +16,6 @@ use crate::failure::Failure;
 /// Commands whose error messages have no `--help` hint.
 const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];
 
-/// Commands whose `--help` hint names the wrong command. The mistakes are kept because scripts
-/// match the messages.
-const MISPLACED_HINTS: [(&str, &str); 2] = [
-    ("kes identity info", "kes policy ls"),
-    ("kes policy info", "kes policy show"),
-];
-
 /// Parses `arguments`, which start with the program name.
 ///
 /// # Errors
@@ -147,11 +140,7 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
 /// Returns the command that an error's `--help` hint should name. Returns `None` if the failed
 /// command, `path`, shows no hint.
 pub(crate) fn hint(path: &str) -> Option<String> {
-    if WITHOUT_HINT.contains(&path) {
-        return None;
-    }
-    let misplaced = MISPLACED_HINTS.iter().find(|(command, _)| *command == path);
-    Some(misplaced.map_or(path, |(_, other)| other).to_owned())
+    (!WITHOUT_HINT.contains(&path)).then(|| path.to_owned())
 }
 
 /// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must

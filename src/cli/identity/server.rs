@@ -22,15 +22,7 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let identity = match args.rest.as_slice() {
         [] => None,
         [identity] => Some(user_input::trim_input(identity)),
-        // For compatibility, the default hint of this command names the help of another command
-        // (see `MISPLACED_HINTS` in `args::usage`). This error sets the right hint itself.
-        _ => {
-            let hint = Some("kes identity info".to_owned());
-            return Err(Failure::Usage {
-                message: "too many arguments".to_owned(),
-                hint,
-            });
-        }
+        _ => return Err(Failure::usage("kes identity info", "too many arguments")),
     };
 
     let client = connect::connect(&args.connection)?.client;

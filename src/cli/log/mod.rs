@@ -37,8 +37,7 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     }
 
     if !args.rest.is_empty() {
-        // The help hint names the wrong command on purpose, for compatibility.
-        return Err(Failure::usage("kes key import", "too many arguments"));
+        return Err(Failure::usage("kes log", "too many arguments"));
     }
     if args.audit == Some(true) && args.error {
         let message = "cannot display audit and error logs at the same time";

@@ -29,6 +29,11 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
     } else {
         ("Key", fetch("", client.list_keys(prefix)).await?)
     };
+
+    // MinIO KES prints an empty list as `null` in this command.
+    if args.json && names.is_empty() {
+        return Output::detect().print("null\n");
+    }
     show(header, names, args.json, &Output::detect())
 }
 
@@ -77,12 +82,7 @@ pub(crate) fn print(header: &str, mut names: Vec<String>, args: &ListArgs) -> Re
 fn show(header: &str, mut names: Vec<String>, json: bool, output: &Output) -> Result<(), Failure> {
     names.sort_unstable();
     if json {
-        // For compatibility with scripts, an empty list is `null`, and not `[]`.
-        return if names.is_empty() {
-            output.print("null\n")
-        } else {
-            output.print_json(&names, false)
-        };
+        return output.print_json(&names, false);
     }
     output.print(&name_list(&output.paint(Style::UNDERLINE, header), &names))
 }

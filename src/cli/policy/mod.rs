@@ -164,7 +164,7 @@ async fn select_assigned(
 }
 
 /// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than
-/// "policies", because scripts may match the text.
+/// "policies", as in MinIO KES.
 async fn list(args: &ListArgs) -> Result<(), Failure> {
     let pattern = ls::pattern("kes policy ls", &args.rest)?.unwrap_or("*");
     let client = connect::connect(&args.connection)?.client;

@@ -109,14 +109,13 @@ fn error_messages_match_pflag() {
         ),
         ("kes ls --bogus", "unknown flag: --bogus"),
         ("kes identity --bogus", "unknown flag: --bogus"),
-        // The next two hints name the wrong command on purpose, because scripts match them.
         (
             "kes identity info --bad",
-            "unknown flag: --bad. See 'kes policy ls --help'",
+            "unknown flag: --bad. See 'kes identity info --help'",
         ),
         (
             "kes policy info --bad",
-            "unknown flag: --bad. See 'kes policy show --help'",
+            "unknown flag: --bad. See 'kes policy info --help'",
         ),
         (
             "kes server --mlock",
