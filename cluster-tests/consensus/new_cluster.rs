@@ -1,18 +1,11 @@
 //! Tests the first moments of a cluster: the addresses that it stores, and the requests that a script sends immediately.
 
 use crate::harness::clients::aws::AwsClient;
-use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster::Cluster;
+use crate::harness::cluster::setups::found_again;
 use crate::harness::server::api_settings::AWS_KMS_API;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-
-/// Stops the node, and starts it with an empty data directory.
-async fn found_again(node: &mut Node) {
-    node.kill();
-    std::fs::remove_dir_all(node.run.path("data")).expect("removed");
-    node.start();
-    node.until_ready().await;
-}
 
 async fn single_node(section: &str) -> Cluster {
     let mut cluster = Cluster::prepare(1);
@@ -24,8 +17,9 @@ async fn single_node(section: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_and_restores_wait_for_the_first_feature_level() {
+async fn a_new_cluster_has_all_features_at_once_even_if_it_holds_its_level() {
     let mut cluster = single_node("").await;
+    cluster.add_cluster_setting("raise_level_after: never");
     let node = &mut cluster.nodes[0];
     for path in ["/v1/key/create/app", "/v1/key/rotate/app"] {
         let response = node.call("PUT", path).await;

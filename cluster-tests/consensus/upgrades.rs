@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use crate::harness::cluster::{Cluster, FEATURE_LEVEL as OWN, Node};
+use crate::harness::command::diagnose::until_finding;
 use crate::harness::http::Response;
 use crate::harness::machine::volume::DiskCopy;
 use crate::harness::random::rng::Rng;
@@ -285,94 +286,148 @@ async fn until_response(node: &Node, is: impl Fn(&Response) -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_held_feature_level_is_raised_only_by_the_upgrade_command() {
+async fn an_upgraded_cluster_raises_its_level_only_after_the_delay_or_by_the_command() {
     let mut cluster = Cluster::prepare(2);
-    cluster.add_cluster_setting("raise_level_after: never");
+    cluster.add_cluster_setting("raise_level_after: 24h");
     cluster.start_all();
     cluster.until_all_ready().await;
-    let is_held = |status: &Value| status["next_level"]["held"] == true;
-    let status = until_status(&cluster.nodes[0], "held back", is_held).await;
-    assert_eq!(status["level"], 0);
-    assert_eq!(version_of(&cluster.nodes[0]), "keswick data 1");
-    cluster.nodes[1].kill();
-    let refused = cluster.nodes[0].kes(&["cluster", "upgrade", "-k"]);
-    assert!(!refused.status.success(), "{refused:?}");
-    cluster.nodes[1].start();
-    cluster.until_all_ready().await;
-    let raised = cluster.nodes[1].kes(&["cluster", "upgrade", "-k"]);
-    assert!(raised.status.success(), "{raised:?}");
-    let answer: Value = serde_json::from_slice(&raised.stdout).expect("JSON");
-    assert_eq!(answer["level"], OWN);
-    until_level(&cluster, OWN).await;
-}
-
-/// A new cluster raises its feature level immediately, even if all founders have restarted. An upgraded cluster waits.
-/// The test uses `raise_level_after: never` to keep the level at 0 until the restart.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_an_upgrade_waits_after_all_founders_have_restarted() {
-    let mut cluster = Cluster::prepare(2);
-    cluster.add_cluster_setting("raise_level_after: never");
-    cluster.start_all();
-    for node in &cluster.nodes {
-        node.until_key_exists("predefined-key").await;
-    }
-    for node in &mut cluster.nodes {
-        node.stop();
-        node.replace_in_config("raise_level_after: never", "raise_level_after: 24h");
-    }
-    cluster.start_all();
-    until_level(&cluster, OWN).await;
 
     for node in &mut cluster.nodes {
         set_level(node, NEWER_LEVEL);
         node.stop();
     }
-    // The second start reads what the first start of the newer release has stored.
-    cluster.start_all();
-    cluster.nodes.iter_mut().for_each(Node::stop);
     cluster.start_all();
     let waits = |status: &Value| status["next_level"]["seconds"].as_u64() > Some(23 * 3600);
     let status = until_status(&cluster.nodes[0], "waits for a day", waits).await;
     assert_eq!(status["level"], OWN);
+
+    // One node can hold the level, and a stopped one blocks even the command.
+    cluster.nodes[1].stop();
+    let refused = cluster.nodes[0].kes(&["cluster", "upgrade", "-k"]);
+    assert!(!refused.status.success(), "{refused:?}");
+    cluster.nodes[1].replace_in_config("raise_level_after: 24h", "raise_level_after: never");
+    cluster.nodes[1].start();
+    cluster.until_all_ready().await;
+    let is_held = |status: &Value| status["next_level"]["held"] == true;
+    until_status(&cluster.nodes[0], "held back", is_held).await;
+
+    cluster.nodes[1].kes_ok("cluster upgrade");
+    until_level(&cluster, NEWER_LEVEL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_can_be_reverted_after_a_recovery() {
-    let mut cluster = start(2, OWN - 1).await;
-    until_level(&cluster, OWN - 1).await;
+    let mut cluster = start(2, OWN).await;
     Node::kill_together(&mut cluster.nodes);
     let node = &mut cluster.nodes[0];
-    // The command supports the level `OWN`, whatever the server does.
+    set_level(node, NEWER_LEVEL);
     let recovered = node.kes(&["cluster", "recover", "--config", "server.yml", "--alone"]);
     assert!(recovered.status.success(), "{recovered:?}");
+    set_level(node, OWN);
     node.start();
     node.until_ready().await;
 }
 
-/// Older releases can't read rotated keys, so rotation waits for the feature level. Keys that were never rotated stay
-/// readable for them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_rotation_waits_until_all_nodes_support_it() {
-    const OLDER: u32 = 1;
-    let mut cluster = start(3, OLDER).await;
-    until_level(&cluster, OLDER).await;
-    cluster.nodes[0].call("PUT", "/v1/key/create/key").await;
-    let rotate = "/v1/key/rotate/key";
-    for index in 0..3 {
-        let refused = cluster.nodes[index].call("PUT", rotate).await;
-        assert_eq!(refused.status, 501, "{}", refused.text());
-        for part in ["feature level 2", "release 0.3.0 or newer"] {
-            assert!(refused.text().contains(part), "{}", refused.text());
-        }
-        let node = &mut cluster.nodes[index];
+/// Starts three nodes with the data of an old release, and upgrades the first two. The level is held, which must not
+/// matter below the lowest level that is served.
+async fn start_half_upgraded() -> Cluster {
+    let mut cluster = Cluster::prepare(3);
+    cluster.add_cluster_setting("raise_level_after: never");
+    cluster.nodes.iter().for_each(|node| set_level(node, 2));
+    cluster.start_all();
+    until_level(&cluster, 2).await;
+
+    for node in &mut cluster.nodes[..2] {
         set_level(node, OWN);
         node.stop();
         node.start();
+    }
+    let names_only_the_third =
+        |answer: &Response| answer.status == 503 && answer.text().contains("responding: node3.");
+    for node in &cluster.nodes[..2] {
+        until_response(node, names_only_the_third).await;
+        until_status(node, "a quorum", |status| status["health"] == "degraded").await;
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_data_is_served_as_soon_as_the_last_member_is_upgraded() {
+    let mut cluster = start_half_upgraded().await;
+    let node = &mut cluster.nodes[0];
+    for (method, path) in [("GET", "/v1/ready"), ("PUT", "/v1/key/create/key")] {
+        let refused = node.call(method, path).await;
+        assert_eq!(refused.status, 503, "{path}");
+        assert!(refused.text().contains("node3"), "{}", refused.text());
+    }
+    assert_eq!(
+        node.call("GET", "/v1/status").await.json()["phase"],
+        "upgrading"
+    );
+    assert_eq!(node.call("GET", "/v1/metrics").await.status, 200);
+    // The second save compares the cluster with the file of the first.
+    for _ in 0..2 {
+        node.kes_ok("cluster snapshot save file");
+    }
+    until_finding(node.server(), "upgrading", "operate/upgrades.md");
+    assert_eq!(version_of(node), "keswick 0.3.0 or newer");
+
+    let last = &mut cluster.nodes[2];
+    set_level(last, OWN);
+    last.stop();
+    last.start();
+    cluster.until_all_ready().await;
+    until_level(&cluster, OWN).await;
+    cluster.nodes[0].kes_ok("key create key");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_data_is_served_once_a_lost_member_is_removed() {
+    let mut cluster = start_half_upgraded().await;
+    cluster.nodes[2].kill();
+    cluster.leader().await;
+    cluster.nodes[0].kes_ok("cluster remove node3");
+    for node in &cluster.nodes[..2] {
         node.until_ready().await;
     }
     until_level(&cluster, OWN).await;
-    for node in &cluster.nodes {
-        let rotated = node.call("PUT", rotate).await;
-        assert_eq!(rotated.status, 200, "{}", rotated.text());
+}
+
+/// The raise would rule out the way back, and clients would be told that the newest keys don't exist.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_data_is_not_served_while_a_member_has_entries_that_the_others_have_lost() {
+    let mut cluster = Cluster::prepare(3);
+    cluster.add_cluster_setting("raise_level_after: never");
+    cluster.nodes.iter().for_each(|node| set_level(node, 2));
+    cluster.start_all();
+    until_level(&cluster, 2).await;
+    cluster.nodes.iter_mut().for_each(Node::stop);
+    let old_disks = [0, 1].map(|index| DiskCopy::of(&cluster.nodes[index].run.path("data")));
+
+    // Each election commits an entry.
+    for _ in 0..2 {
+        cluster.start_all();
+        for node in &cluster.nodes {
+            until_status(node, "a quorum", |status| status["read_index"].is_u64()).await;
+        }
+        cluster.nodes.iter_mut().for_each(Node::stop);
     }
+
+    cluster.nodes.iter().for_each(|node| set_level(node, OWN));
+    for (node, disk) in cluster.nodes.iter_mut().zip(old_disks) {
+        disk.restore_over(&node.run.path("data"));
+        node.start();
+    }
+    until_status(&cluster.nodes[0], "a quorum", |status| {
+        status["read_index"].is_u64()
+    })
+    .await;
+    cluster.nodes[2].start();
+
+    until_finding(cluster.nodes[2].server(), "rejects_leader", "keep its disk");
+    until_response(&cluster.nodes[0], |answer| {
+        answer.text().contains("failed to raise")
+    })
+    .await;
+    assert_eq!(version_of(&cluster.nodes[0]), "keswick 0.3.0 or newer");
 }

@@ -79,10 +79,7 @@ async fn the_largest_secrets_survive_a_root_key_rotation_a_restore_and_a_merge()
 
     for verb in ["restore", "merge"] {
         let line = format!("cluster snapshot {verb} backup");
-        found_again(node, 5).await;
-        assert_kes(node, &line, 1, &["level"]);
-
-        found_again(node, 6).await;
+        found_again(node).await;
         node.kes_ok(&line);
         assert_eq!(kv.get(&path).await, "newer");
 
@@ -112,7 +109,7 @@ async fn a_merge_adds_lost_versions_and_reports_other_values() {
     kv.change("delete", "lost", &[2]).await;
     node.kes_ok("cluster snapshot save late");
 
-    found_again(node, 6).await;
+    found_again(node).await;
     node.kes_ok("cluster snapshot restore early");
     for path in ["diverged", "replaced"] {
         kv.put(path, &["own"]).await;

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use super::{REQUESTS, assert_kes, start};
 use crate::harness::clients::certs::encode_base64;
 use crate::harness::clients::kv::KvClient;
-use crate::harness::cluster::setups::found_again;
 use crate::harness::command::diagnose::until_finding;
 use crate::harness::http::Request;
 use crate::harness::server::api_settings::{KV_API, TRANSIT_API};
@@ -246,10 +245,6 @@ async fn a_node_that_does_not_serve_kv_never_responds_with_404() {
             );
         }
     }
-
-    node.replace_in_config("aws_kms:\n  enabled: true\n", KV_API);
-    found_again(node, 5).await;
-    assert_all(501).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,8 +6,11 @@ use super::{REQUESTS, assert_kes, start};
 use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::kv::KvClient;
 use crate::harness::clients::requests::post;
+use crate::harness::cluster::Cluster;
+use crate::harness::cluster::setups::start_with_inactive_kv_rules;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::inspection::files::{contains_bytes, files_below};
+use crate::harness::server::api_settings::KV_API;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_wildcard_gives_or_gains_a_right() {
@@ -71,32 +74,15 @@ async fn the_settings_of_a_mount_need_a_policy_and_are_not_the_secret_named_conf
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_from_before_level_6_grant_nothing_until_an_admin_writes_them_again() {
-    let mut cluster = start(1, |cluster| {
-        cluster.nodes[0].run.set_variable("KES_TEST_LEVEL", "5");
-    })
-    .await;
+async fn rules_of_an_old_release_grant_nothing_until_an_admin_writes_them_again() {
+    let mut cluster = Cluster::prepare(1);
+    cluster.remove_predefined_keys();
+    cluster.append_config_section(KV_API);
     let node = &mut cluster.nodes[0];
-    assert_kes(
-        node,
-        "access grant app --kv secret/*",
-        1,
-        &["kes cluster upgrade"],
-    );
-    node.kes_ok("access grant app --keys k");
-    let rules = ["read", "list", "write", "delete"].map(|right| format!("/v1/kv/{right}/secret/*"));
-    node.run
-        .write("app.json", json!({ "allow": rules }).to_string());
-    assert_kes(node, "policy create app app.json", 0, &["grant nothing"]);
+    start_with_inactive_kv_rules(node).await;
+    node.kes_ok(&format!("policy assign app {}", identity("unknown")));
 
-    node.stop();
-    node.run.set_variable("KES_TEST_LEVEL", "6");
-    node.start();
-    node.until_ready().await;
-    node.kes_ok("cluster upgrade");
-    node.kes_ok("access grant app");
-
-    let client = KvClient::with_token(node, &node.run.read("app-access/apikey"));
+    let client = KvClient::with_token(node, &api_key("unknown"));
     assert_eq!(client.get("a").await, "403");
     node.server()
         .until_logged(&["grant nothing until an admin"]);

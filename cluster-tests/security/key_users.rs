@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::requests::{post, send, send_ok};
 use crate::harness::clients::{aws::AwsClient, kv::KvClient};
+use crate::harness::cluster::setups::start_with_inactive_kv_rules;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::ClientSettings;
 use crate::harness::random::rng::Rng;
@@ -83,10 +84,10 @@ fn random_rule(rng: &mut Rng, routes: &[(String, String)]) -> String {
     }
 }
 
-async fn write_random_policies(node: &Node, rng: &mut Rng, prefix: &str) -> Vec<String> {
+async fn write_random_policies(node: &Node, rng: &mut Rng) -> Vec<String> {
     let routes = key_routes(node).await;
     let names = (0..POLICIES)
-        .map(|number| format!("{prefix}-{number}"))
+        .map(|number| format!("random-{number}"))
         .collect::<Vec<_>>();
     for name in &names {
         let counts = [2 + rng.below(8), rng.below(3)];
@@ -233,19 +234,16 @@ async fn compare_key(
 async fn the_users_of_a_key_or_secret_are_those_whose_requests_are_allowed() {
     let mut rng = Rng::new(fault_seed());
     let mut cluster = Cluster::prepare(1);
+    cluster.remove_predefined_keys();
+    let node = &mut cluster.nodes[0];
+    start_with_inactive_kv_rules(node).await;
+    node.stop();
     cluster.append_config_section(&[AWS_KMS_API, KV_API].concat());
     let node = &mut cluster.nodes[0];
-    node.run.set_variable("KES_TEST_LEVEL", "5");
-    node.start();
-    node.until_printed("cluster status", "Level      5");
-    let mut users = write_random_policies(node, &mut rng, "old").await;
-
-    node.stop();
-    node.run.set_variable("KES_TEST_LEVEL", "6");
     node.start();
     node.until_key_exists(CLIENTS_KEY).await;
-    node.kes_ok("cluster upgrade");
-    users.extend(write_random_policies(node, &mut rng, "new").await);
+    let mut users = write_random_policies(node, &mut rng).await;
+    users.extend(["app", "old-wide", "old-mixed"].map(str::to_owned));
     users.push("(admin:alice)".to_owned());
 
     node.kes_ok("key create a ab b");

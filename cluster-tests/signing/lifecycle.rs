@@ -92,7 +92,7 @@ async fn commands_warn_if_clients_cannot_use_a_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides() {
+async fn a_merge_keeps_the_versions_of_both_sides() {
     let mut cluster = cluster_with_transit().await;
     let node = &mut cluster.nodes[0];
     node.kes_ok("key create --type mldsa-87 k");
@@ -103,17 +103,7 @@ async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides()
     let (lost, late) = (sign(node.port, "k").await, sign(node.port, "late").await);
     node.kes_ok("cluster snapshot save late");
 
-    found_again(node, 4).await;
-    for line in [
-        "key create --type ed25519 k",
-        "cluster snapshot restore early",
-        "cluster snapshot merge early",
-    ] {
-        assert_refused(node, line, "level");
-    }
-    assert_refused(node, "key info k", "does not exist");
-
-    found_again(node, 5).await;
+    found_again(node).await;
     node.kes_ok("cluster snapshot restore early");
     node.kes_ok("key rotate k");
     let (own, public_key) = (sign(node.port, "k").await, node.kes_ok("key public k"));

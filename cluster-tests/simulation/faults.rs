@@ -1,6 +1,5 @@
 //! Starts faults of machines, links and disks, and plans their end.
 
-use keswick_state_machine::level::FINAL_REJECTIONS_LEVEL;
 use keswick_storage::DiskOperation;
 
 use crate::cluster::Cluster;
@@ -176,17 +175,14 @@ fn partition(cluster: &mut Cluster, node: usize, duration: Millis, rng: &mut Rng
 /// Makes the links of `node`, or all links, slow or unreliable.
 fn degrade_links(cluster: &mut Cluster, node: usize, duration: Millis, rng: &mut Rng) {
     let usual = LinkQuality::reliable(cluster.setup.latency.clone());
-    // At lower feature levels, a late copy of a rejected request can take effect. That is a known limitation.
-    let allows_late_copies =
-        usize::from(cluster.observer.state().level() >= FINAL_REJECTIONS_LEVEL);
     let quality = LinkQuality {
         latency: rng
             .pick(&[usual.latency.clone(), 1..50, 25..125, 140..160])
             .clone(),
         bytes_per_milli: *rng.pick(&[usual.bytes_per_milli, 625]),
         lost_percent: *rng.pick(&[0, 2, 20]),
-        repeated_percent: allows_late_copies * rng.pick(&[0, 10, 50]),
-        late_percent: allows_late_copies * rng.pick(&[0, 5, 25]),
+        repeated_percent: *rng.pick(&[0, 10, 50]),
+        late_percent: *rng.pick(&[0, 5, 25]),
     };
     let is_everywhere = rng.chance(50);
     let is_affected = move |from, to| is_everywhere || from == node || to == node;

@@ -69,9 +69,8 @@ pub(crate) enum Invariant {
     /// With slow links or disks, every request succeeds, and a killed leader is soon replaced. Operators don't choose
     /// their network and their disks, and can't tune timeouts during an outage.
     SlowClustersWork,
-    /// A new cluster raises its feature level without delay, whichever node leads. Until then, removals of keys are
-    /// final.
-    NewClustersRaiseTheLevel,
+    /// A new cluster gets its feature level together with its ID. It serves no clients without it.
+    NewClustersHaveTheirLevel,
     /// A disk that is reported as clean has no key in plaintext, no purged key, and nothing that a former root key
     /// decrypts. Operators rely on that report when they give up a root key.
     DisksHaveNoOldSecrets,

@@ -19,7 +19,7 @@ use crate::harness::models::key_model as model;
 use crate::harness::random::rng::Rng;
 use crate::invariants::Invariant;
 use crate::operator::{Operator, repeat};
-use crate::plan::{Fault, OLD_RELEASE};
+use crate::plan::Fault;
 use crate::report::{count, fail};
 use crate::scenarios::STEP_LIMIT;
 use crate::world::network;
@@ -60,11 +60,6 @@ const FAULTS: &[Fault] = &[
 
 /// Plays the changes on a healthy cluster that keeps removed keys, and makes the cluster healthy again.
 pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng) {
-    // A cluster whose members were not all available at its start raises its level only after a delay.
-    if cluster.observer.state().level() < OLD_RELEASE {
-        return;
-    }
-
     count("key lifecycle");
     let mut groups: Vec<KeyGroup> = Vec::new();
     for _ in 0..CHANGES {

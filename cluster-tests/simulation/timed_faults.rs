@@ -2,7 +2,6 @@
 //! these situations only once in hundreds or thousands of seeds.
 
 use keswick_base::limits::SNAPSHOT_LOG_KEPT;
-use keswick_state_machine::level::FINAL_REJECTIONS_LEVEL;
 
 use crate::clients::STALE_READS_MARGIN;
 use crate::cluster::Cluster;
@@ -71,9 +70,6 @@ pub(crate) fn late_copies_of_rejected_requests(cluster: &mut Cluster, rng: &mut 
     let Some((leader, follower)) = idle_leader_and_follower(cluster, rng) else {
         return;
     };
-    if cluster.observer.state().level() < FINAL_REJECTIONS_LEVEL {
-        return;
-    }
 
     let quality = LinkQuality {
         repeated_percent: 100,

@@ -7,7 +7,7 @@ use crate::harness::clients::certs::{api_key, identity};
 use crate::harness::clients::requests::send_ok;
 use crate::harness::clients::transit::{Client, assert_fails, post};
 use crate::harness::cluster::Node;
-use crate::harness::cluster::setups::{cluster_with_transit, found_again};
+use crate::harness::cluster::setups::cluster_with_transit;
 use crate::harness::inspection::json::with;
 use crate::harness::server::edge::start_edge_server;
 
@@ -150,6 +150,9 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
         "keys/k/config",
         &json!({"min_decryption_version": 2, "min_encryption_version": 3, "deletion_allowed": true}),
     );
+    // A removed key that is no copy doesn't keep the source's key from being copied.
+    node.kes_ok("key create k");
+    node.kes_ok("key rm k");
     assert_import(node, &bao, "--make-exportable", 0, &["k: copied"]);
 
     let edge = start_edge_server(node);
@@ -357,11 +360,6 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         bao.root_request("GET", &format!("transit/keys/{name}"), &Value::Null)["data"].take()
     };
 
-    found_again(node, 4).await;
-    assert_import(node, &bao, "--make-exportable ed*", 3, &["feature level 5"]);
-    assert_eq!(read("ed25519")["exportable"], false);
-
-    found_again(node, 5).await;
     assert_import(
         node,
         &bao,

@@ -118,7 +118,7 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
     node.kes_ok("cluster snapshot save saved");
 
     for command in ["restore", "merge"] {
-        found_again(node, 4).await;
+        found_again(node).await;
         node.kes_ok(&format!("cluster snapshot {command} saved"));
         assert_all_decrypt(node.port).await;
         let key = Client::admin(node.port)
@@ -132,29 +132,6 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
             ]),
             json!([true, false, 86400])
         );
-    }
-
-    found_again(node, 3).await;
-    assert_fails(
-        post(node.port, "restore/new", &vectors["counter"]).await,
-        "feature level 4",
-    );
-    let check = node.dial();
-    assert_eq!(
-        send(
-            &check,
-            "PUT",
-            "/v1/key/import/new?vault=compare",
-            &json!({})
-        )
-        .await
-        .status,
-        501
-    );
-
-    for command in ["restore", "merge"] {
-        let error = node.kes_error(&format!("cluster snapshot {command} saved"));
-        assert!(error.contains("feature level"), "{error}");
     }
 }
 
@@ -404,7 +381,7 @@ async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
     );
     node.kes_ok("cluster snapshot save saved");
 
-    found_again(node, 4).await;
+    found_again(node).await;
     post(node.port, "restore/k", &vectors["counter"])
         .await
         .expect("restored");

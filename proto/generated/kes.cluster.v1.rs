@@ -710,7 +710,7 @@ pub struct DescribeResponse {
     /// Index of the last log entry that the node has applied.
     #[prost(uint64, optional, tag = "6")]
     pub applied: ::core::option::Option<u64>,
-    /// Version of the program that the node runs. Older nodes leave it empty.
+    /// Version of the program that the node runs.
     #[prost(string, tag = "7")]
     pub version: ::prost::alloc::string::String,
     /// Current phase of the node, as reported by /v1/status. Empty if the node doesn't report one.
@@ -723,13 +723,13 @@ pub struct DescribeResponse {
     #[prost(uint64, tag = "10")]
     pub level_age_seconds: u64,
     /// Epoch (sequence number) of the current root key, or 0 if the node's disk still has data that is encrypted with an
-    /// older root key. Older nodes omit this field.
+    /// older root key.
     #[prost(uint32, optional, tag = "11")]
     pub clean_epoch: ::core::option::Option<u32>,
     /// Whether the node is replacing its database to erase old data, or is about to. Only one node does so at a time.
     #[prost(bool, tag = "12")]
     pub renews_database: bool,
-    /// IDs of the root keys that the cluster has used, as far as the node knows. Older nodes send none.
+    /// IDs of the root keys that the cluster has used, as far as the node knows.
     #[prost(bytes = "bytes", repeated, tag = "13")]
     pub used_root_key_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// Names of the nodes that this node has had contact with and that belong to a second cluster with the same ID.
@@ -751,19 +751,19 @@ pub struct DescribeResponse {
     /// value means never.
     #[prost(uint64, tag = "19")]
     pub raise_level_after_seconds: u64,
-    /// The node's setting `cluster.stale_reads`. Older nodes omit this field.
+    /// The node's setting `cluster.stale_reads`.
     #[prost(uint64, optional, tag = "20")]
     pub stale_reads_ms: ::core::option::Option<u64>,
-    /// The node's setting `cluster.keep_deleted`. Older nodes omit this field.
+    /// The node's setting `cluster.keep_deleted`.
     #[prost(uint32, optional, tag = "21")]
     pub keep_deleted_hours: ::core::option::Option<u32>,
-    /// The node's setting `cluster.rotate_keys`, or 0 if it has none. Older nodes omit this field.
+    /// The node's setting `cluster.rotate_keys`, or 0 if it has none.
     #[prost(uint32, optional, tag = "22")]
     pub rotate_every_hours: ::core::option::Option<u32>,
     /// Absent if the node has no setting `cluster.snapshots`.
     #[prost(message, optional, tag = "23")]
     pub backups: ::core::option::Option<BackupStatus>,
-    /// Random number that identifies the node's process. Older nodes omit this field.
+    /// Random number that identifies the node's process.
     #[prost(fixed64, optional, tag = "24")]
     pub process_id: ::core::option::Option<u64>,
     /// Whether the node serves no keys because it knows that it was removed or excluded.
@@ -772,7 +772,7 @@ pub struct DescribeResponse {
     /// The node's setting `cluster.site`. Empty if it has none.
     #[prost(string, tag = "26")]
     pub site: ::prost::alloc::string::String,
-    /// ID of the node's last log entry. Absent if its log is empty. Older nodes omit this field.
+    /// ID of the node's last log entry. Absent if its log is empty.
     #[prost(message, optional, tag = "27")]
     pub last_log_id: ::core::option::Option<LogId>,
     /// Whether the node has had contact with a quorum within its election timeout.
@@ -781,10 +781,10 @@ pub struct DescribeResponse {
     /// Paths at which the node has copies of keys that an erasure doesn't delete.
     #[prost(string, repeated, tag = "29")]
     pub other_copies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Bytes of memory that the node may use. Absent if it knows of no limit. Older nodes omit this field.
+    /// Bytes of memory that the node may use. Absent if it knows of no limit.
     #[prost(uint64, optional, tag = "30")]
     pub memory_limit: ::core::option::Option<u64>,
-    /// How many of the first `other_copies` are inside the data directory. Older nodes omit this field.
+    /// How many of the first `other_copies` are inside the data directory.
     #[prost(uint64, optional, tag = "31")]
     pub copies_in_data_directory: ::core::option::Option<u64>,
     /// Whether the node has the space for a revocation, which it stores even if `disk_full` is set.
@@ -964,7 +964,7 @@ pub struct PreVoteRequest {
     /// ID of the caller's last log entry. Absent if its log is empty.
     #[prost(message, optional, tag = "1")]
     pub last_log_id: ::core::option::Option<LogId>,
-    /// Random number that identifies the caller's process. Older nodes omit this field.
+    /// Random number that identifies the caller's process.
     #[prost(fixed64, optional, tag = "2")]
     pub process_id: ::core::option::Option<u64>,
 }
@@ -1494,7 +1494,7 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Promote"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes a voter a learner. Sent to the leader. Older nodes don't implement this call.
+        /// Makes a voter a learner. Sent to the leader.
         pub async fn demote(
             &mut self,
             request: impl tonic::IntoRequest<super::DemoteRequest>,
@@ -1516,7 +1516,7 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Demote"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes another voter the leader. Sent to the leader. Older nodes don't implement this call.
+        /// Makes another voter the leader. Sent to the leader.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
@@ -1596,7 +1596,7 @@ pub mod control_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns whether the called node would vote for the caller, without starting an election. Sent by a voter that has
-        /// no contact with a leader. Older nodes don't implement this call.
+        /// no contact with a leader.
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::PreVoteRequest>,
@@ -1622,7 +1622,7 @@ pub mod control_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Makes the called node drop its current leader, so that it can vote for the next candidate. Sent by a leader that is
-        /// transferring leadership. Older nodes don't implement this call.
+        /// transferring leadership.
         pub async fn forget_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::ForgetLeaderRequest>,
@@ -1649,8 +1649,7 @@ pub mod control_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Checks whether the called node uses the same external keystore as the caller. Older nodes don't implement this
-        /// call.
+        /// Checks whether the called node uses the same external keystore as the caller.
         pub async fn probe_keystore(
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeKeystoreRequest>,
@@ -1677,7 +1676,7 @@ pub mod control_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Returns a root key to a member that had the key before it restarted. Older nodes don't implement this call.
+        /// Returns a root key to a member that had the key before it restarted.
         pub async fn request_root_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RequestRootKeyRequest>,
@@ -1704,8 +1703,7 @@ pub mod control_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the called node stop serving clients. Sent by the leader that has committed its removal. Older nodes
-        /// don't implement this call.
+        /// Makes the called node stop serving clients. Sent by the leader that has committed its removal.
         pub async fn notify_removal(
             &mut self,
             request: impl tonic::IntoRequest<super::NotifyRemovalRequest>,
@@ -1732,8 +1730,7 @@ pub mod control_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the facts about the called node from which `kes diagnose` derives its findings. Older nodes don't implement
-        /// this call.
+        /// Returns the facts about the called node from which `kes diagnose` derives its findings.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
@@ -1755,7 +1752,7 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Report"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the called node connect to the address of the caller. Older nodes don't implement this call.
+        /// Makes the called node connect to the address of the caller.
         pub async fn call_back(
             &mut self,
             request: impl tonic::IntoRequest<super::CallBackRequest>,
@@ -1780,7 +1777,7 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "CallBack"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the scheduled snapshot files of the called node, for `kes backup`. Older nodes don't implement this call.
+        /// Returns the scheduled snapshot files of the called node, for `kes backup`.
         pub async fn list_snapshot_files(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSnapshotFilesRequest>,
@@ -1807,7 +1804,7 @@ pub mod control_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Returns a chunk of a file that `ListSnapshotFiles` lists. Older nodes don't implement this call.
+        /// Returns a chunk of a file that `ListSnapshotFiles` lists.
         pub async fn read_snapshot_file(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadSnapshotFileRequest>,
@@ -1882,12 +1879,12 @@ pub mod control_service_server {
             &self,
             request: tonic::Request<super::PromoteRequest>,
         ) -> std::result::Result<tonic::Response<super::PromoteResponse>, tonic::Status>;
-        /// Makes a voter a learner. Sent to the leader. Older nodes don't implement this call.
+        /// Makes a voter a learner. Sent to the leader.
         async fn demote(
             &self,
             request: tonic::Request<super::DemoteRequest>,
         ) -> std::result::Result<tonic::Response<super::DemoteResponse>, tonic::Status>;
-        /// Makes another voter the leader. Sent to the leader. Older nodes don't implement this call.
+        /// Makes another voter the leader. Sent to the leader.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
@@ -1909,13 +1906,13 @@ pub mod control_service_server {
             tonic::Status,
         >;
         /// Returns whether the called node would vote for the caller, without starting an election. Sent by a voter that has
-        /// no contact with a leader. Older nodes don't implement this call.
+        /// no contact with a leader.
         async fn pre_vote(
             &self,
             request: tonic::Request<super::PreVoteRequest>,
         ) -> std::result::Result<tonic::Response<super::PreVoteResponse>, tonic::Status>;
         /// Makes the called node drop its current leader, so that it can vote for the next candidate. Sent by a leader that is
-        /// transferring leadership. Older nodes don't implement this call.
+        /// transferring leadership.
         async fn forget_leader(
             &self,
             request: tonic::Request<super::ForgetLeaderRequest>,
@@ -1923,8 +1920,7 @@ pub mod control_service_server {
             tonic::Response<super::ForgetLeaderResponse>,
             tonic::Status,
         >;
-        /// Checks whether the called node uses the same external keystore as the caller. Older nodes don't implement this
-        /// call.
+        /// Checks whether the called node uses the same external keystore as the caller.
         async fn probe_keystore(
             &self,
             request: tonic::Request<super::ProbeKeystoreRequest>,
@@ -1932,7 +1928,7 @@ pub mod control_service_server {
             tonic::Response<super::ProbeKeystoreResponse>,
             tonic::Status,
         >;
-        /// Returns a root key to a member that had the key before it restarted. Older nodes don't implement this call.
+        /// Returns a root key to a member that had the key before it restarted.
         async fn request_root_key(
             &self,
             request: tonic::Request<super::RequestRootKeyRequest>,
@@ -1940,8 +1936,7 @@ pub mod control_service_server {
             tonic::Response<super::RequestRootKeyResponse>,
             tonic::Status,
         >;
-        /// Makes the called node stop serving clients. Sent by the leader that has committed its removal. Older nodes
-        /// don't implement this call.
+        /// Makes the called node stop serving clients. Sent by the leader that has committed its removal.
         async fn notify_removal(
             &self,
             request: tonic::Request<super::NotifyRemovalRequest>,
@@ -1949,13 +1944,12 @@ pub mod control_service_server {
             tonic::Response<super::NotifyRemovalResponse>,
             tonic::Status,
         >;
-        /// Returns the facts about the called node from which `kes diagnose` derives its findings. Older nodes don't implement
-        /// this call.
+        /// Returns the facts about the called node from which `kes diagnose` derives its findings.
         async fn report(
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
-        /// Makes the called node connect to the address of the caller. Older nodes don't implement this call.
+        /// Makes the called node connect to the address of the caller.
         async fn call_back(
             &self,
             request: tonic::Request<super::CallBackRequest>,
@@ -1963,7 +1957,7 @@ pub mod control_service_server {
             tonic::Response<super::CallBackResponse>,
             tonic::Status,
         >;
-        /// Returns the scheduled snapshot files of the called node, for `kes backup`. Older nodes don't implement this call.
+        /// Returns the scheduled snapshot files of the called node, for `kes backup`.
         async fn list_snapshot_files(
             &self,
             request: tonic::Request<super::ListSnapshotFilesRequest>,
@@ -1971,7 +1965,7 @@ pub mod control_service_server {
             tonic::Response<super::ListSnapshotFilesResponse>,
             tonic::Status,
         >;
-        /// Returns a chunk of a file that `ListSnapshotFiles` lists. Older nodes don't implement this call.
+        /// Returns a chunk of a file that `ListSnapshotFiles` lists.
         async fn read_snapshot_file(
             &self,
             request: tonic::Request<super::ReadSnapshotFileRequest>,

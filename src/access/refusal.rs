@@ -4,7 +4,7 @@ use std::fmt;
 
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::error::NOT_ALLOWED;
-use keswick_wire::released_texts::POLICIES_UNAVAILABLE;
+use keswick_wire::message_texts::POLICIES_UNAVAILABLE;
 
 use crate::audit::AuditLogUnwritable;
 use crate::caller::AuthenticationError;

@@ -134,6 +134,11 @@ impl Api {
         }
     }
 
+    /// Returns what the node waits for, if its cluster's feature level is too low to serve clients.
+    pub(crate) fn upgrade_wait_reason(&self) -> Option<String> {
+        self.cluster.as_ref()?.upgrade_wait_reason()
+    }
+
     /// Returns the error to report when a request needs the cluster but this node is standalone or
     /// still sealed.
     pub(crate) fn no_cluster_error(&self) -> ApiError {

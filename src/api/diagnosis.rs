@@ -217,6 +217,7 @@ fn not_ready_reasons(api: &Api) -> BTreeMap<String, String> {
         .map(|phase| {
             let details = match phase {
                 Phase::Sealed => api.seal_status().map(|sealed| sealed.to_string()),
+                Phase::Upgrading => api.upgrade_wait_reason(),
                 Phase::Starting => api
                     .cluster
                     .as_ref()

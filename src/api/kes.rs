@@ -208,6 +208,25 @@ impl FrontEndOperation for Operation {
             )
     }
 
+    fn is_served_while_upgrading(self) -> bool {
+        self.is_served_while_sealed()
+            || matches!(
+                self,
+                Self::SaveSnapshot
+                    | Self::SaveSnapshotAlone
+                    | Self::InspectSnapshot
+                    | Self::CompareMerge
+                    | Self::BeginMerge
+                    | Self::RestoreData
+                    | Self::ListBackup
+                    | Self::FetchBackup
+                    | Self::JoinCluster
+                    | Self::RemoveMember
+                    | Self::LeaveCluster
+                    | Self::RaiseLevel
+            )
+    }
+
     fn error_reply(self, error: &ApiError) -> Reply {
         error_reply(error)
     }

@@ -63,8 +63,10 @@ pub(crate) fn last_known(api: &Api) -> Phase {
 /// the first one.
 pub(crate) fn all_obstacles(api: &Api) -> Vec<Phase> {
     let mut phases = vec![last_known(api), key_availability(api)];
-    if api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_full) {
-        phases.push(Phase::DiskFull);
+    match &api.cluster {
+        Some(cluster) if cluster.is_directory_lost() => phases.push(Phase::DirectoryLost),
+        Some(cluster) if cluster.is_disk_full() => phases.push(Phase::DiskFull),
+        _ => {}
     }
     if is_disk_hung(api) && !phases.contains(&Phase::DiskHung) {
         phases.push(Phase::DiskHung);
@@ -92,7 +94,11 @@ fn key_availability(api: &Api) -> Phase {
 pub(crate) fn still_decrypts(phase: Phase) -> bool {
     matches!(
         phase,
-        Phase::NoQuorum | Phase::DecryptOnly | Phase::DiskFull | Phase::DiskHung
+        Phase::NoQuorum
+            | Phase::DecryptOnly
+            | Phase::DiskFull
+            | Phase::DirectoryLost
+            | Phase::DiskHung
     )
 }
 

@@ -143,6 +143,9 @@ pub enum LocalFailure {
     /// Leadership was offered to a node that must not lead.
     #[error("this node cannot lead: it does not serve")]
     CannotLead,
+    /// The change needs this feature level, which this node has not applied.
+    #[error("the change needs feature level {0}, which the cluster has not reached yet")]
+    LevelTooLow(u32),
     /// The task that handled the request has panicked or was cancelled.
     #[error("a task of this node failed: {0}")]
     Task(Cause),
@@ -161,7 +164,7 @@ impl LocalFailure {
     /// Returns the text for another node, which puts its own explanation in front.
     pub fn text_for_peer(&self) -> String {
         match self {
-            Self::ShuttingDown | Self::CannotLead => self.to_string(),
+            Self::ShuttingDown | Self::CannotLead | Self::LevelTooLow(_) => self.to_string(),
             Self::RaftStopped(cause)
             | Self::Task(cause)
             | Self::Storage(cause)

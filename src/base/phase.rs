@@ -15,6 +15,8 @@ pub enum Phase {
     Restoring,
     /// The cluster uses features that this node's release doesn't support.
     Outdated,
+    /// The cluster's data is from an old release, and not all members have been upgraded yet.
+    Upgrading,
     /// A disaster recovery rebuilt the cluster without this node.
     Excluded,
     /// This node was removed from the cluster.
@@ -30,6 +32,8 @@ pub enum Phase {
     DecryptOnly,
     /// The disk has no space for changes.
     DiskFull,
+    /// The data directory was deleted or moved. The node still serves the keys that it has.
+    DirectoryLost,
     /// A write to the disk hangs. The node still serves the keys that it has.
     DiskHung,
     /// Audit records are required, but the audit log can't be written.
@@ -44,12 +48,13 @@ pub enum Phase {
 
 impl Phase {
     /// All phases.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::Ready,
         Self::Draining,
         Self::Starting,
         Self::Restoring,
         Self::Outdated,
+        Self::Upgrading,
         Self::Excluded,
         Self::Removed,
         Self::Sealed,
@@ -57,6 +62,7 @@ impl Phase {
         Self::Stale,
         Self::DecryptOnly,
         Self::DiskFull,
+        Self::DirectoryLost,
         Self::DiskHung,
         Self::Unrecorded,
         Self::StoreUnreachable,
@@ -77,6 +83,7 @@ impl Phase {
             Self::Starting => "starting",
             Self::Restoring => "restoring",
             Self::Outdated => "outdated",
+            Self::Upgrading => "upgrading",
             Self::Excluded => "excluded",
             Self::Removed => "removed",
             Self::Sealed => "sealed",
@@ -84,6 +91,7 @@ impl Phase {
             Self::Stale => "stale",
             Self::DecryptOnly => "decrypt only",
             Self::DiskFull => "disk full",
+            Self::DirectoryLost => "directory lost",
             Self::DiskHung => "disk not responding",
             Self::Unrecorded => "audit log not writable",
             Self::StoreUnreachable => "keystore unreachable",

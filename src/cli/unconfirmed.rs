@@ -66,7 +66,7 @@ fn index_including_change(status: &ClusterStatus) -> Option<u64> {
         return status.read_index;
     }
 
-    // Older releases report no `read_index`, and neither does a node that can't catch up with the
+    // There is no `read_index` if the node can't catch up with the
     // leader. Use the highest applied index instead. It only includes the change for certain if the
     // leader has reported its index, and still has a quorum.
     let has_leader = reporting_members(status).any(|member| member.name == status.leader);

@@ -68,7 +68,7 @@ impl Client {
             return first;
         }
 
-        // The first server is cut off, has lost its data, or runs an older release. Query all.
+        // The first server is cut off, or has lost its data. Query all.
         let requests = self.endpoints.iter().map(|endpoint| async {
             BackupSource::read(self.attempt(endpoint, &call).await?).await
         });

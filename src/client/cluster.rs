@@ -251,15 +251,8 @@ impl Client {
     }
 }
 
-/// Builds a membership change request. The body is sent only if `force` is set, because older
-/// servers reject requests with a body.
 fn membership_call_with_force(path: &str, force: bool) -> Call {
-    let call = membership_call(path);
-    if force {
-        call.with_body(cluster::member_change(&MemberChangeRequest { force }))
-    } else {
-        call
-    }
+    membership_call(path).with_body(cluster::member_change(&MemberChangeRequest { force }))
 }
 
 fn membership_call(path: &str) -> Call {

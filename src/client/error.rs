@@ -8,7 +8,7 @@ use keswick_base::absence::AbsenceCause;
 use keswick_base::os::os_error;
 use keswick_http_client::http_proxy;
 use keswick_resolver::Resolver;
-use keswick_wire::released_texts::{UNKNOWN_RESULT, strip_unknown_result};
+use keswick_wire::message_texts::{UNKNOWN_RESULT, strip_unknown_result};
 use reqwest::Url;
 
 /// An error returned by a client call.

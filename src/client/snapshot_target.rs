@@ -165,7 +165,7 @@ impl Client {
                     .to_owned(),
             ),
             // No such loss is proven, but the file may have the only copy of a key or a setting.
-            Ok(comparison) if may_be_needed(&comparison) => Verdict::Keep(
+            Ok(comparison) if comparison.needed != Some(false) => Verdict::Keep(
                 "it has keys or settings that the cluster lacks; see 'kes cluster snapshot merge \
                  --dry-run'"
                     .to_owned(),
@@ -210,13 +210,6 @@ impl Client {
         }
         comparison
     }
-}
-
-/// Returns whether a compared snapshot file may hold the only copy of a key. Older servers don't
-/// report that, so any key that is missing or differs counts.
-fn may_be_needed(comparison: &MergeSummary) -> bool {
-    let differences = comparison.missing.count + comparison.conflicts.count;
-    comparison.needed.unwrap_or(differences > 0)
 }
 
 /// Publishes `file`. With `reason_to_keep`, first gives the existing file a unique name.
@@ -374,16 +367,6 @@ mod tests {
             summary.keys_elsewhere = true;
         }
         assert_eq!(reason_not_to_replace(&backup(1, None), &new, None), None);
-    }
-
-    #[test]
-    fn a_conflict_keeps_the_file_unless_the_server_knows_that_nothing_is_lost() {
-        let mut comparison = MergeSummary::default();
-        assert!(!may_be_needed(&comparison));
-        comparison.conflicts.count = 1;
-        assert!(may_be_needed(&comparison));
-        comparison.needed = Some(false);
-        assert!(!may_be_needed(&comparison));
     }
 
     #[test]

@@ -890,7 +890,7 @@ async fn a_change_that_may_have_caused_its_own_conflict_has_an_unknown_result() 
         assert_eq!(
             failure
                 .to_string()
-                .contains(keswick_wire::released_texts::UNKNOWN_RESULT),
+                .contains(keswick_wire::message_texts::UNKNOWN_RESULT),
             is_unknown
         );
     }

@@ -40,7 +40,7 @@ const REDIRECTS_MAX: usize = 10;
 /// Maximum number of bytes read from an error response.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
-/// Operations below `/v1/key/` that MinIO KES and the first release don't have.
+/// Operations below `/v1/key/` that MinIO KES doesn't have.
 const NEWER_KEY_OPERATIONS: [&str; 12] = [
     routes::KEY_REWRAP,
     routes::KEY_ROTATE,

@@ -10,23 +10,22 @@ use std::sync::Arc;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::effects;
+use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{ClusterId, RootKey, RootKeyId};
 use keswick_keystore::StoreError;
 use keswick_raft::{ClusterError, ClusterView, MembershipError, RaftHandle};
-use keswick_state_machine::State;
 use keswick_state_machine::level::Level;
 use keswick_telemetry::metrics::{ClusterStats, SnapshotStats};
 use keswick_telemetry::request::with_current_request;
 use keswick_wire::diagnosis::{FormerData, ScheduledSnapshots};
-use keswick_wire::released_texts::DIRECTORY_LOST;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use crate::error::{failed, unavailable};
 use crate::external::shared_keystore::SharedKeyStore;
-use crate::keys::changes::catch_up_to_level;
-use crate::keys::import::{check_accepts_keys, check_may_import};
+use crate::keys::import::{check_accepts_keys, check_may_import, removed_versions};
 use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use crate::migration::MigrationProgress;
 use crate::root_key::availability::RootKeyAvailability;
@@ -59,26 +58,18 @@ pub struct ClusterAdmin {
 }
 
 impl ClusterAdmin {
-    /// Checks that the cluster has at least the feature level `level`.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Unsupported`] with advice, if the level is lower. Other errors if this node
-    /// can't catch up.
-    pub async fn require_level(&self, level: Level) -> Result<(), StoreError> {
-        catch_up_to_level(&self.raft, level).await
-    }
-
-    /// Checks that the key `name`, which doesn't exist, could be imported as far as this node
-    /// knows. Returns whether a removed key of that name can still be restored.
+    /// Checks that the key `name`, which doesn't exist, could be imported. Returns the number and
+    /// the value of each version of the removed keys with that name.
     ///
     /// # Errors
     ///
     /// [`StoreError`] if the keys are elsewhere, or the cluster creates no keys at the moment.
-    pub fn check_import(&self, name: &str) -> Result<bool, StoreError> {
+    pub async fn check_import(&self, name: &str) -> Result<Vec<(u32, SecretBytes)>, StoreError> {
+        let reads = self.raft.reads();
+        reads.read_barrier().await.map_err(unavailable)?;
         self.raft.local().with_state(|state| {
             check_may_import(state, name)?;
-            Ok(state.removed_keys_of(name).next().is_some())
+            removed_versions(state, &self.seals, name).map_err(failed)
         })
     }
 
@@ -225,10 +216,22 @@ impl ClusterAdmin {
 
     /// Returns what to do about a lost data directory, or `None` if this node has its directory.
     pub fn directory_problem(&self) -> Option<String> {
-        self.raft
-            .local()
-            .is_directory_lost()
-            .then(|| DIRECTORY_LOST.to_owned())
+        let problem = "the data directory was deleted or moved; do not restart this node, and see \
+                       'A deleted data directory' in repair/recovery.md";
+        self.is_directory_lost().then(|| problem.to_owned())
+    }
+
+    /// Returns whether this node's data directory was deleted or moved.
+    pub fn is_directory_lost(&self) -> bool {
+        self.raft.local().is_directory_lost()
+    }
+
+    /// Returns what this node waits for, if the cluster's feature level is too low to serve
+    /// clients.
+    ///
+    /// This is on the hot path of requests, so it must stay cheap.
+    pub fn upgrade_wait_reason(&self) -> Option<String> {
+        self.raft.levels().upgrade_wait_reason()
     }
 
     /// Returns an error message if key creation is blocked until an operator intervenes. This
@@ -323,19 +326,6 @@ impl ClusterAdmin {
     /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
         self.raft.membership().leave(force).await
-    }
-
-    /// Returns the cluster's current feature level.
-    ///
-    /// # Errors
-    ///
-    /// [`MembershipError::Cluster`] if this node can't catch up with the leader.
-    pub async fn feature_level(&self) -> Result<Level, MembershipError> {
-        // A cluster that was just bootstrapped gets its level a moment later, so wait for that.
-        // Then catch up with the leader, so that the local state has the current level.
-        self.raft.levels().until_first_level().await?;
-        self.raft.reads().read_barrier().await?;
-        Ok(self.raft.local().with_state(State::level))
     }
 
     /// Raises the feature level to the highest one that all members support, and returns that

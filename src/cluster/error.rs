@@ -5,7 +5,6 @@ use std::error::Error;
 use keswick_keystore::StoreError;
 pub(crate) use keswick_keystore::unavailable::{CLUSTER_STORE, cluster_unavailable};
 use keswick_keystore::unavailable::{NodeOutdated, NodeStarting, Unconfirmed};
-use keswick_keystore::versions::unsupported;
 use keswick_raft::{ClusterError, ProposeError};
 use keswick_state_machine::Rejection;
 
@@ -48,10 +47,6 @@ pub(crate) fn propose_error(error: ProposeError) -> StoreError {
         ProposeError::Rejected(Rejection::TooMany) => StoreError::Overloaded {
             store: CLUSTER_STORE,
         },
-        ProposeError::Rejected(error @ Rejection::LevelTooLow) => unsupported(
-            CLUSTER_STORE,
-            format!("{error}; update all members, then run 'kes cluster upgrade'"),
-        ),
         ProposeError::Rejected(error @ (Rejection::Protected | Rejection::Essential)) => {
             StoreError::Refused(error.to_string())
         }

@@ -62,8 +62,7 @@ impl InMemoryKeyStore {
     pub fn new(rules: KeyLifecycleSettings) -> Result<Self, InMemoryError> {
         let seals = RecordSealer::new(Keyring::new(vec![RootKey::generate()?])?);
         let replica = SingleReplica::default();
-        // Initialize the cluster, and enable all features of this release, because there are no
-        // older members to consider.
+        // Initialize the cluster, and enable all features of this release.
         let level = supported();
         let keys_elsewhere = false;
         for op in [

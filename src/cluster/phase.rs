@@ -1,7 +1,7 @@
 //! Determines the phase of this node: whether it can serve keys, and if not, why.
 
 use keswick_base::phase::Phase;
-use keswick_raft::RaftHandle;
+use keswick_raft::{RaftHandle, is_below_served_level};
 use keswick_state_machine::KeyLocation;
 
 use crate::admin::ClusterAdmin;
@@ -23,8 +23,8 @@ impl ClusterAdmin {
         // The read barrier below confirms the quorum by waiting until this node has applied all
         // committed entries. A node that has fallen behind with a full disk can't catch up, so the
         // barrier would only time out.
-        if self.local_phase() == Some(Phase::DiskFull) {
-            return Some(Phase::DiskFull);
+        if let Some(phase @ (Phase::DiskFull | Phase::DirectoryLost)) = self.local_phase() {
+            return Some(phase);
         }
 
         match raft.reads().read_barrier().await {
@@ -101,6 +101,13 @@ impl ClusterAdmin {
         } else if raft.recovery().refuses_leader() {
             // The node accepts no entries from the leader, so its keys may be outdated.
             Some(Phase::Stale)
+        } else if raft.local().with_state(is_below_served_level) {
+            if raft.levels().is_upgrade_blocked() {
+                Some(Phase::Upgrading)
+            } else {
+                // The node may only be replaying an old log.
+                Some(Phase::Starting)
+            }
         } else if raft.without_quorum().state().is_some() {
             Some(Phase::DecryptOnly)
         } else {
@@ -116,6 +123,7 @@ fn no_quorum_phase(raft: &RaftHandle) -> Phase {
         None => Phase::Starting,
         Some(_) if raft.reads().is_stale() => Phase::Stale,
         Some(_) if raft.local().is_disk_hung() => Phase::DiskHung,
+        Some(_) if raft.local().is_directory_lost() => Phase::DirectoryLost,
         Some(_) if raft.local().is_disk_full() => Phase::DiskFull,
         Some(_) => Phase::NoQuorum,
     }

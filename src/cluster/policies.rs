@@ -16,8 +16,7 @@ use keswick_access::authz::policy_set::{AssignedPolicy, PolicyDefinition};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
-use keswick_state_machine::level::{Level, NAMED_ADMINS_LEVEL, SECRETS_LEVEL};
-use keswick_state_machine::{AdminRecord, AssignmentRecord, Op, PolicyRecord, State};
+use keswick_state_machine::{AdminRecord, AssignmentRecord, Op, PolicyRecord};
 
 pub use self::assignees::AssignedIdentities;
 pub use self::enforced_revision::EnforcedRevisionTracker;
@@ -71,22 +70,13 @@ impl PolicyAdmin {
         };
 
         if rules_of(&policy).has_secret_rules() {
-            let level = self.current_level().await?;
+            self.catch_up().await?;
             if !self.authorizer.policies().is_any_admin(client) {
                 return Err(PolicyChangeError::GrantSecrets);
             }
 
-            // Only admins may assign a policy that grants KV secrets. A member with an older
-            // release doesn't enforce that, so the rules for secrets are activated only if the
-            // feature level shows that all members do. Otherwise the rules are stored inactive.
-            if level >= SECRETS_LEVEL {
-                policy = policy.granting_secrets();
-            } else {
-                tracing::warn!(
-                    "policy '{name}': its KV rules grant nothing; write it again after 'kes \
-                     cluster upgrade'"
-                );
-            }
+            // Without this mark, which the policies of old releases lack, the rules grant nothing.
+            policy = policy.granting_secrets();
         }
 
         let name = name.to_owned();
@@ -199,10 +189,6 @@ impl PolicyAdmin {
         self.check_policy_not_configured(name)?;
         self.check_identity_not_configured(identity)?;
 
-        if self.current_level().await? < NAMED_ADMINS_LEVEL {
-            return Err(PolicyChangeError::LevelTooLow);
-        }
-
         let admin = AdminRecord {
             name: name.to_owned(),
             created_at: Timestamp::now(),
@@ -281,18 +267,6 @@ impl PolicyAdmin {
     /// [`keswick_raft::Reads::is_stale`].
     pub fn is_stale(&self) -> bool {
         self.raft.reads().is_stale()
-    }
-
-    /// Catches up with the leader, and returns the cluster's feature level. If the cluster has just
-    /// been created, first waits until it has set its initial level.
-    async fn current_level(&self) -> Result<Level, PolicyChangeError> {
-        self.raft
-            .levels()
-            .until_first_level()
-            .await
-            .map_err(ProposeError::from)?;
-        self.catch_up().await?;
-        Ok(self.raft.local().with_state(State::level))
     }
 
     /// Checks that the stored policy `name` exists, and has no rules for KV secrets.

@@ -9,8 +9,7 @@ use keswick_raft::{
     ClusterError, MemberObjection, MembersTime, MemoryLimit, ProposeError, RaftHandle,
     ReportedMemberStatus, Withdrawal,
 };
-use keswick_state_machine::level::level_of_name;
-use keswick_state_machine::{Op, Outcome, Proposal, Rejection, RequestId, State, UnconfirmedState};
+use keswick_state_machine::{Op, Outcome, Proposal, RequestId, State, UnconfirmedState};
 use tokio::time::Instant;
 
 use crate::admin::status::members_with_old_records;
@@ -62,12 +61,6 @@ pub trait Replica: Send + Sync + 'static {
     /// Waits until this node has applied everything that the leader has committed. See
     /// [`keswick_raft::Reads::read_barrier`].
     fn read_barrier(&self) -> impl Future<Output = Result<(), ClusterError>> + Send;
-
-    /// Waits until a cluster that has just been bootstrapped has its feature level. See
-    /// [`keswick_raft::FeatureLevels::until_first_level`].
-    fn until_first_level(&self) -> impl Future<Output = Result<(), ClusterError>> + Send {
-        std::future::ready(Ok(()))
-    }
 
     /// Returns whether this node has been out of contact with a quorum for too long. See
     /// [`keswick_raft::Reads::is_stale`].
@@ -182,27 +175,6 @@ pub trait Replica: Send + Sync + 'static {
     }
 }
 
-/// Checks that the cluster's feature level allows a key called `name`. Some names, such as those
-/// with dots, need a higher level. Call this before proposing to store the name, because a member
-/// with an older release can't read a log entry with such a name.
-pub(crate) async fn check_feature_level_for_name(
-    replica: &impl Replica,
-    name: &str,
-) -> Result<(), ProposeError> {
-    let is_allowed = || replica.with_state(State::level) >= level_of_name(name);
-    // This node may not have applied the latest level yet, so catch up before rejecting the name.
-    if !is_allowed() {
-        replica.until_first_level().await?;
-        replica.read_barrier().await?;
-    }
-
-    if is_allowed() {
-        Ok(())
-    } else {
-        Err(ProposeError::Rejected(Rejection::LevelTooLow))
-    }
-}
-
 /// Returns the names of the members whose disks may still hold purged keys, according to their
 /// `reports`. A member without a report is included.
 fn unwiped_members(raft: &RaftHandle, reports: &[ReportedMemberStatus]) -> Vec<String> {
@@ -252,10 +224,6 @@ impl Replica for RaftHandle {
 
     async fn read_barrier(&self) -> Result<(), ClusterError> {
         self.reads().read_barrier().await
-    }
-
-    async fn until_first_level(&self) -> Result<(), ClusterError> {
-        self.levels().until_first_level().await
     }
 
     fn is_stale(&self) -> bool {

@@ -17,7 +17,6 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn demote(&self, name: &str) -> Result<(), MembershipError> {
-        self.raft().levels().until_first_level().await?;
         self.raft().membership().demote(name).await
     }
 
@@ -27,7 +26,6 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] if the member can't lead, or is not elected.
     pub async fn transfer_leadership(&self, name: &str) -> Result<(), MembershipError> {
-        self.raft().levels().until_first_level().await?;
         self.raft().membership().transfer_leadership(name).await
     }
 

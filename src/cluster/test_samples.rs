@@ -8,15 +8,13 @@ use std::io::Write;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::{Key256, SecretBytes};
 use keswick_crypto::at_rest::{Keyring, RootKey, SNAPSHOT_RANDOM_BYTES, Sealer};
-use keswick_raft::request_id;
-use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, supported};
+use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
 use keswick_state_machine::{
     AssignmentRecord, Command, KeyKind, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
     SealedVersion, State, VersionRecord, VersionStage, image,
 };
 
 use crate::keys::versions::seal_version;
-use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
 
 /// Returns a root key whose bytes all equal `byte`.
@@ -140,12 +138,4 @@ pub(crate) fn backup(seals: &RecordSealer, state: &State) -> Vec<u8> {
     let mut content = Vec::new();
     image::write(state, &mut content).expect("an image");
     encrypt_snapshot(&seals.current_sealer(state).expect("a sealer"), &content)
-}
-
-/// Raises the cluster of `node` to the feature level of this release.
-pub(crate) async fn raise_level(node: &impl Replica) {
-    let (id, level) = (request_id().expect("an ID"), supported());
-    node.propose(id, Op::RaiseLevel { level })
-        .await
-        .expect("raised");
 }

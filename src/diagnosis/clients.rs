@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{ClientProblemKind as Kind, ClientProblemSummary};
-use keswick_wire::released_texts::{is_certificate_alert, is_kv_failure};
+use keswick_wire::message_texts::{is_certificate_alert, is_kv_failure};
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};

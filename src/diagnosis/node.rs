@@ -412,7 +412,7 @@ fn open_files(report: &NodeReport) -> Option<Finding> {
 
 /// Reports a server that has sent only basic facts. Such a report has no `time`.
 fn partial_report(report: &NodeReport) -> Option<Finding> {
-    let message = "reports only its readiness: it runs an older release, or has just started";
+    let message = "reports only its readiness: it has just started, or is slow";
     let action = "read its log for problems with its clock, disk or clients";
     report
         .time

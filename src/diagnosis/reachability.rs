@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
 use keswick_wire::diagnosis::{NodeReport, Survey, SurveyedMember};
-use keswick_wire::released_texts::lacks_policies;
+use keswick_wire::message_texts::lacks_policies;
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
@@ -491,6 +491,7 @@ fn accepts_changes(report: &NodeReport) -> bool {
         && !waits_for_disk(report)
         && ![
             Phase::DiskFull,
+            Phase::DirectoryLost,
             Phase::DiskHung,
             Phase::Excluded,
             Phase::Removed,

@@ -234,7 +234,9 @@ fn is_reported_elsewhere(report: &NodeReport, phase: Option<Phase>) -> bool {
     match phase {
         Some(Phase::Unrecorded) => report.audit.is_some(),
         Some(Phase::StoreUnreachable | Phase::StoreUnavailable) => report.keystore.is_some(),
-        Some(Phase::DiskFull) => facts.is_some_and(|facts| facts.directory_lost),
+        Some(Phase::DiskFull | Phase::DirectoryLost) => {
+            facts.is_some_and(|facts| facts.directory_lost)
+        }
         _ => false,
     }
 }
@@ -321,6 +323,11 @@ fn standard_advice(phase: Phase) -> Option<Advice<'static>> {
             message: "serves nothing: the cluster uses features of a newer release",
             action: "update the node; its log names the release",
         },
+        Phase::Upgrading => Advice {
+            code: "upgrading",
+            message: "serves no clients yet",
+            action: "see 'From an older release' in operate/upgrades.md",
+        },
         Phase::Excluded => Advice {
             code: "excluded",
             message: "serves nothing: the cluster was recovered without it",
@@ -356,6 +363,11 @@ fn standard_advice(phase: Phase) -> Option<Advice<'static>> {
             message: "rejects changes because its disk is nearly full",
             action: "free space, and the node resumes by itself; see 'A full disk' in \
                      repair/recovery.md",
+        },
+        Phase::DirectoryLost => Advice {
+            code: "data_directory_lost",
+            message: "rejects changes because its data directory was deleted or moved",
+            action: "see 'A deleted data directory' in repair/recovery.md",
         },
         Phase::DiskHung => Advice {
             code: "disk_not_responding",

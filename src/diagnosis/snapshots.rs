@@ -47,7 +47,10 @@ impl KeyBackup {
         let members = || observations.members().map(|(_, facts)| facts);
         let keys = members().map(|facts| facts.keys).max().unwrap_or(0);
         // A backup on one member is enough, so the member with the most complete snapshot counts.
-        let verified = members().filter_map(verified_keys).max().unwrap_or(0);
+        let verified = members()
+            .filter_map(|facts| facts.keys_with_backup)
+            .max()
+            .unwrap_or(0);
 
         let is_any_unknown = !observations.silent_members().is_empty()
             || observations
@@ -77,24 +80,9 @@ impl KeyBackup {
     }
 }
 
-/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if the member's
-/// report doesn't show it.
-fn verified_keys(facts: &MemberFacts) -> Option<u64> {
-    // The count of an older release is only usable if no snapshot was downloaded.
-    let includes_download =
-        facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
-    if includes_download {
-        return None;
-    }
-    facts.keys_with_backup
-}
-
 /// Returns why a member may have a backup of more than `verified` keys, or `None` if it has none.
 fn uncertainty_of(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
-    let Some(keys_with_backup) = facts.keys_with_backup else {
-        let has_snapshots = facts.snapshots.is_some() || facts.snapshot_downloaded.is_some();
-        return has_snapshots.then_some("a member runs an older release");
-    };
+    let keys_with_backup = facts.keys_with_backup?;
 
     // No scheduled snapshot has more than `verified` keys, so any further keys are in a download.
     let keys_in_any_snapshot =

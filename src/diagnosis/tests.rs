@@ -398,24 +398,24 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
 
 #[test]
 fn a_silent_member_is_reported_as_paused_or_as_stopped() {
-    let findings = |error: &str| {
+    let findings = |cause: &str| {
         let mut survey_of_a = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
         facts(&mut survey_of_a.server).required_release = Some("0.2.0".to_owned());
         let silent_member = &mut survey_of_a.members[0];
-        silent_member.error = error.to_owned();
+        silent_member.error = "no response".to_owned();
+        silent_member.cause = cause.to_owned();
         silent_member.paused_seconds = 60;
         // Two surveys that report the same member must not duplicate its findings.
         findings_of([survey_of_a.clone(), survey_of_a])
     };
 
-    let paused = findings("no response within 1s");
+    let paused = findings("other");
     assert_eq!(
         codes(&paused),
         [(Warning, "member_unreachable"), (Warning, "process_paused")]
     );
 
-    // The word "clock" in the host name must not be taken for a problem with a clock.
-    let stopped = findings("node3.clockwork.test: Connection refused (os error 111)");
+    let stopped = findings("stopped");
     assert_eq!(codes(&stopped), [(Warning, "member_stopped")]);
     // The cluster has a `required_release`, but nothing shows that the member is too old for it.
     assert!(!stopped[0].message.contains("release"));
@@ -474,9 +474,6 @@ fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
         (Some(2), Some(0), false, None),
         // The download has more keys than any snapshot, but it is unknown whether it was stored.
         (Some(0), Some(3), true, None),
-        // Older releases include downloads in their count, or count nothing.
-        (Some(3), None, true, None),
-        (None, None, true, None),
     ] {
         let node = |name, saved, downloaded| {
             let mut report = healthy(name);
@@ -629,6 +626,7 @@ fn failed_lookups_get_advice_about_name_servers() {
     let mut isolated_survey = survey(healthy("a"), [("b", None), ("c", None)]);
     for member in &mut isolated_survey.members {
         member.error = format!("the lookup of the name '{}' has failed", member.name);
+        member.cause = "lookup".to_owned();
         isolated_survey
             .server
             .lookup_problems

@@ -4,25 +4,19 @@
 //! After that, no node can be downgraded to a release without that level. The leader therefore
 //! first waits for `cluster.raise_level_after`, during which an upgrade can be rolled back.
 //!
-//! A new cluster starts at level 0. Its *founders*, the nodes that have bootstrapped it, have no
-//! upgrade to roll back, so the cluster gets its *first level* without that delay. Two mechanisms
-//! ensure this:
-//!
-//! - A leader whose process has founded the cluster shortens the delay to zero.
-//! - A founder reports that it has supported its level forever ([`FOUNDER_AGE`]), also after a
-//!   restart. A restarted leader applies the usual delay, but finds that it has passed.
+//! Nodes serve clients only from [`OLDEST_SERVED_LEVEL`] on. Data of an old release may have a
+//! lower level. Any node raises that one as soon as all members respond and support it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_state_machine::level::{Level, MEMBER_RECORDS_LEVEL, supported};
-use keswick_state_machine::{MinimumRelease, Op, Outcome};
+use keswick_base::tasks::published::Published;
+use keswick_state_machine::level::{Level, OLDEST_SERVED_LEVEL, supported};
+use keswick_state_machine::{MinimumRelease, Op, Outcome, State};
 use tokio::time::Instant;
 
 use crate::election::Elections;
 use crate::error::{ClusterError, ProposeError};
-use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::members::Members;
 use crate::membership::changes::MembershipError;
@@ -30,44 +24,27 @@ use crate::peers::NodeDescription;
 use crate::recovery::Recovery;
 use crate::requests::propose::Writes;
 use crate::requests::reads::Reads;
-use crate::requests::retry::until_view_changes;
 use crate::view::MemberView;
 
 /// How often a leader checks whether the feature level can be raised.
 const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Shorter interval between feature level checks right after startup, so that a new cluster doesn't
-/// have to wait.
-const LEVEL_INTERVAL_AT_FIRST: Duration = Duration::from_millis(200);
-
-/// How long changes wait for the first feature level of a new cluster. The wait is limited because
-/// the level is raised only when all members respond, which doesn't happen while a founder is
-/// stopped.
-const FIRST_LEVEL_WAIT: Duration = Duration::from_secs(5);
+/// Shorter interval between the checks, right after the start and while no clients are served.
+const LEVEL_INTERVAL_SHORT: Duration = Duration::from_millis(200);
 
 /// The delay that a node reports if only an operator may raise the level.
 const NEVER: Duration = Duration::from_secs(u64::MAX);
-
-/// The age that a founder reports for its level. It outlasts every delay.
-const FOUNDER_AGE: Duration = Duration::MAX;
 
 /// The feature level that a node's release supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LevelSupport {
     /// Highest supported level.
     pub(crate) level: Level,
-    /// How long the node has supported this level, or [`FOUNDER_AGE`] for a founder.
+    /// How long the node has supported this level.
     pub(crate) age: Duration,
     /// The node's `cluster.raise_level_after`, or [`NEVER`] if only an operator may raise the
-    /// level. A release that doesn't report it demands no delay, so the value is zero then.
+    /// level.
     pub(crate) delay: Duration,
-}
-
-impl LevelSupport {
-    /// Returns whether the node has founded the cluster with this level, now or before a restart.
-    fn is_founder(&self) -> bool {
-        self.age == FOUNDER_AGE
-    }
 }
 
 /// The current and the next feature level of a cluster.
@@ -99,17 +76,11 @@ pub enum LevelWaitReason {
 pub(crate) struct FeatureLevelTracker {
     /// When this tracker was created.
     since: Instant,
-    /// How long this node had supported its level at `since`. [`FOUNDER_AGE`] for a founder that
-    /// has restarted.
+    /// How long this node had supported its level at `since`.
     age_at_start: Duration,
     /// How long all members must support a feature level before it is raised automatically. `None`
     /// disables automatic raising.
     delay: Option<Duration>,
-    /// Whether this process took part in founding the cluster. If so, there is no upgrade that
-    /// could be rolled back. False after a restart.
-    founded_by_this_process: AtomicBool,
-    /// End of the wait for the first feature level. Not set until this node knows its cluster.
-    first_level_deadline: OnceLock<Instant>,
 }
 
 impl FeatureLevelTracker {
@@ -120,49 +91,20 @@ impl FeatureLevelTracker {
             since: Instant::now(),
             age_at_start: age,
             delay,
-            founded_by_this_process: AtomicBool::new(false),
-            first_level_deadline: OnceLock::new(),
         }
     }
 
     /// Returns this node's highest supported feature level, and how long the node has supported it.
     pub(crate) fn support(&self) -> LevelSupport {
-        let age = if self.founded_by_this_process.load(Ordering::Relaxed) {
-            FOUNDER_AGE
-        } else {
-            self.age_at_start.saturating_add(self.since.elapsed())
-        };
         LevelSupport {
             level: supported(),
-            age,
+            age: self.age_at_start.saturating_add(self.since.elapsed()),
             delay: self.delay.unwrap_or(NEVER),
         }
     }
 
-    /// Records that this process took part in founding the cluster, so the level can be raised
-    /// without a delay.
-    pub(crate) fn record_bootstrap(&self) {
-        self.founded_by_this_process.store(true, Ordering::Relaxed);
-    }
-
-    /// Records that this node knows its cluster. If the node is a founder, the wait for the first
-    /// feature level begins.
-    pub(crate) fn record_cluster_known(&self) {
-        let own = self.support();
-        let raises_automatically = own.level > 0 && self.delay.is_some();
-        let wait = if own.is_founder() && raises_automatically {
-            FIRST_LEVEL_WAIT
-        } else {
-            Duration::ZERO
-        };
-
-        self.first_level_deadline
-            .get_or_init(|| Instant::now() + wait);
-    }
-
     /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of
-    /// them allows only an operator to raise the level. Any other delay becomes zero if this
-    /// process has founded the cluster.
+    /// them allows only an operator to raise the level.
     fn raise_delay(&self, others: &[(String, Option<LevelSupport>)]) -> Option<Duration> {
         // Return `None` at once if this node allows only an operator to raise the level.
         let own_delay = self.delay?;
@@ -171,14 +113,7 @@ impl FeatureLevelTracker {
             .filter_map(|(_, support)| *support)
             .map(|support| support.delay)
             .fold(own_delay, Duration::max);
-
-        if longest == NEVER {
-            None
-        } else if self.founded_by_this_process.load(Ordering::Relaxed) {
-            Some(Duration::ZERO)
-        } else {
-            Some(longest)
-        }
+        (longest != NEVER).then_some(longest)
     }
 }
 
@@ -212,19 +147,24 @@ fn next_level(
     others: &[(String, Option<LevelSupport>)],
     delay: Option<Duration>,
 ) -> NextLevel {
-    if own.level <= level {
+    // The levels at which no clients are served are skipped.
+    let needed = OLDEST_SERVED_LEVEL.max(level + 1);
+    if own.level < needed {
         return NextLevel::Unsupported;
     }
 
     let lacks_next_level =
-        |support: &Option<LevelSupport>| support.is_none_or(|support| support.level <= level);
+        |support: &Option<LevelSupport>| support.is_none_or(|support| support.level < needed);
     let lacking: Vec<_> = others
         .iter()
         .filter(|(_, support)| lacks_next_level(support))
         .map(|(name, _)| name.clone())
         .collect();
     if !lacking.is_empty() {
-        return NextLevel::Waiting(level + 1, LevelWaitReason::Members(lacking));
+        return NextLevel::Waiting(needed, LevelWaitReason::Members(lacking));
+    }
+    if level < OLDEST_SERVED_LEVEL {
+        return NextLevel::Due(needed);
     }
 
     // The member with the lowest level sets the next level, and the one that was upgraded last sets
@@ -257,14 +197,28 @@ fn supported_levels(
         .collect()
 }
 
-/// Returns the error for a cluster that must stay at `level` because of the members `lacking`.
-fn lacking_members_error(level: Level, lacking: &[String]) -> MembershipError {
-    let next =
-        MinimumRelease::of(level + 1).map_or_else(String::new, |required| required.to_string());
-    MembershipError::Conflict(format!(
-        "feature level stays at {level} until these members are reachable and run {next}: {}",
-        lacking.join(", ")
-    ))
+/// Returns the explanation for a cluster that can't get the level `next` because of the members
+/// `lacking`.
+fn lacking_members_text(level: Level, next: Level, lacking: &[String]) -> String {
+    let lacking = lacking.join(", ");
+    if level < OLDEST_SERVED_LEVEL {
+        return format!(
+            "the cluster's data is from an old release, and this node serves clients only after \
+             all members have been upgraded. Not upgraded, or not responding: {lacking}. Upgrade \
+             and start them, or remove one that has lost its data with 'kes cluster remove'. You \
+             can also go back to the former release, because no data has changed its format"
+        );
+    }
+
+    let next = MinimumRelease::of(next).map_or_else(String::new, |required| required.to_string());
+    format!(
+        "feature level stays at {level} until these members are reachable and run {next}: {lacking}"
+    )
+}
+
+/// Returns whether `state` is that of a cluster whose level is too low to serve clients.
+pub fn is_below_served_level(state: &State) -> bool {
+    state.level() < OLDEST_SERVED_LEVEL && state.cluster_id().is_some()
 }
 
 /// Reports and raises the cluster's feature level.
@@ -276,6 +230,8 @@ pub struct FeatureLevels {
     reads: Arc<Reads>,
     writes: Arc<Writes>,
     pub(crate) tracker: FeatureLevelTracker,
+    /// Why the last attempt to reach [`OLDEST_SERVED_LEVEL`] has failed.
+    obstacle: Published<Option<String>>,
 }
 
 impl FeatureLevels {
@@ -298,39 +254,24 @@ impl FeatureLevels {
                 local.settings.level_age,
                 local.settings.raise_level_after,
             ),
+            obstacle: Published::new(None),
         })
     }
 
-    /// Waits until a cluster that has just been bootstrapped has its feature level. Returns
-    /// immediately in other clusters.
-    ///
-    /// Without the level, the cluster would reject rotations and restores, and deletions would be
-    /// final.
-    ///
-    /// # Errors
-    ///
-    /// [`ClusterError`] if the new cluster is unavailable.
-    pub async fn until_first_level(&self) -> Result<(), ClusterError> {
-        if !self.awaits_first_level() {
-            return Ok(());
+    /// Returns what this node waits for, if the cluster's level is too low to serve clients.
+    pub fn upgrade_wait_reason(&self) -> Option<String> {
+        if !self.local.with_state(is_below_served_level) {
+            return None;
         }
 
-        self.reads.read_barrier().await?;
-        let level_raised = async {
-            while self.awaits_first_level() {
-                until_view_changes(&self.local.view, VIEW_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(PROPOSE_TIMEOUT, level_raised)
-            .await
-            .map_err(|_| ClusterError::TimedOut)
+        let obstacle = self.obstacle.load();
+        let starting = "this node is starting with the data of an old release; try again";
+        Some(obstacle.as_deref().unwrap_or(starting).to_owned())
     }
 
-    /// Returns whether the cluster has no feature level yet, and changes still wait for one.
-    fn awaits_first_level(&self) -> bool {
-        let deadline = self.tracker.first_level_deadline.get();
-        self.local.with_state(|state| state.level() == 0)
-            && deadline.is_none_or(|deadline| Instant::now() < *deadline)
+    /// Returns whether this node has tried in vain to reach a level at which it serves clients.
+    pub fn is_upgrade_blocked(&self) -> bool {
+        self.obstacle.load().is_some()
     }
 
     /// Returns the current feature level, and why the next one is not active yet. Queries the other
@@ -375,8 +316,9 @@ impl FeatureLevels {
         let (level, next) = self.next_level(RaiseTrigger::Command).await;
         let next = match next {
             NextLevel::Unsupported => return Ok(level),
-            NextLevel::Waiting(_, LevelWaitReason::Members(lacking)) => {
-                return Err(lacking_members_error(level, &lacking));
+            NextLevel::Waiting(next, LevelWaitReason::Members(lacking)) => {
+                let text = lacking_members_text(level, next, &lacking);
+                return Err(MembershipError::Conflict(text));
             }
             // A command has no delay, so only the members, handled above, can make the level wait.
             NextLevel::Waiting(next, _) | NextLevel::Due(next) => next,
@@ -385,20 +327,17 @@ impl FeatureLevels {
         // Raising the level can't be undone, so stop if the members disagree about the cluster's
         // history, for example because one has committed entries that the leader lacks.
         self.recovery.check_objections().await?;
-        let mut ops = vec![Op::RaiseLevel { level: next }];
-        if next >= MEMBER_RECORDS_LEVEL {
-            // From this level on, the log has a record of each member's settings. Only its record
-            // lets a member serve keys without a quorum for its whole `cluster.stale_reads`. Write
-            // the records in the same log entry, so that no member is left without one.
-            let statuses = self
-                .members
-                .query_members()
-                .await
-                .into_iter()
-                .filter_map(|(_, status)| status);
-            ops.extend(self.local.record_updates(&statuses.collect::<Vec<_>>()));
+
+        // The first raise follows the start of a member, which may not have compared its log yet.
+        let members = self.responding_members().await;
+        if level < OLDEST_SERVED_LEVEL
+            && let Some(member) = members.iter().find(|member| !member.has_quorum)
+        {
+            let text = format!("'{}' has not accepted the leader yet", member.member.name);
+            return Err(MembershipError::Conflict(text));
         }
 
+        let ops = self.raise_ops(next, &members);
         match self.writes.propose_batch(ops).await {
             // The state machine rejects `RaiseLevel` if the cluster is not bootstrapped yet, in
             // which case this node belongs to no cluster.
@@ -413,8 +352,58 @@ impl FeatureLevels {
         Ok(next)
     }
 
+    /// Returns the operations that give a new cluster the highest level that this node and the
+    /// responding members support. A new cluster has no upgrade that could be rolled back.
+    pub(crate) async fn founding_ops(&self) -> Vec<Op> {
+        let members = self.responding_members().await;
+        let levels = members.iter().map(|member| member.support.level);
+        self.raise_ops(levels.fold(supported(), Level::min), &members)
+    }
+
+    /// Returns the operations that raise the level to `level`, and record the settings of
+    /// `members`. Only its record lets a member serve keys without a quorum for its whole
+    /// `cluster.stale_reads`, so both belong in one log entry.
+    fn raise_ops(&self, level: Level, members: &[NodeDescription]) -> Vec<Op> {
+        let mut ops = vec![Op::RaiseLevel { level }];
+        ops.extend(self.local.record_updates(members));
+        ops.retain(|op| op.level() <= level);
+        ops
+    }
+
+    async fn responding_members(&self) -> Vec<NodeDescription> {
+        let members = self.members.query_members().await;
+        members.into_iter().filter_map(|(_, it)| it).collect()
+    }
+
+    /// Tries to raise the level to [`OLDEST_SERVED_LEVEL`], and reports what prevents that. The
+    /// leader may run an older release, which would wait, so followers try too.
+    async fn raise_to_served_level(&self) {
+        let obstacle = match self.next_level(RaiseTrigger::Command).await {
+            (level, NextLevel::Waiting(next, LevelWaitReason::Members(lacking))) => {
+                Some(lacking_members_text(level, next, &lacking))
+            }
+            _ => match self.raise_level().await {
+                // Raft has not reported the members yet.
+                Ok(_) | Err(MembershipError::Cluster(ClusterError::NotMember)) => None,
+                Err(error) => Some(format!(
+                    "failed to raise the feature level: {error}; see 'From an older release' in \
+                     operate/upgrades.md"
+                )),
+            },
+        };
+
+        // This node may only have been behind the others.
+        let obstacle = obstacle.filter(|_| self.local.with_state(is_below_served_level));
+        if let Some(text) = &obstacle
+            && self.obstacle.load().as_deref() != Some(text.as_str())
+        {
+            tracing::warn!("{text}");
+        }
+        self.obstacle.publish(obstacle);
+    }
+
     /// Raises the feature level if this node is the leader and the next level is due.
-    pub(crate) async fn raise_level_if_due(&self) {
+    async fn raise_level_if_due(&self) {
         if !self.local.view().is_leader()
             || self.local.with_state(|state| state.cluster_id().is_none())
         {
@@ -435,7 +424,7 @@ impl FeatureLevels {
     /// level.
     #[cfg(debug_assertions)]
     async fn write_test_level_record(&self) {
-        let is_due = |state: &keswick_state_machine::State| {
+        let is_due = |state: &State| {
             state.level() >= keswick_state_machine::level::TEST_ONLY_LEVEL
                 && state.note().is_empty()
         };
@@ -457,11 +446,16 @@ pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
     let campaigns = &levels.elections.campaigns;
 
     loop {
-        levels.raise_level_if_due().await;
+        if levels.local.with_state(is_below_served_level) {
+            levels.raise_to_served_level().await;
+        } else {
+            levels.raise_level_if_due().await;
+        }
 
-        // Check often at first, because the nodes of a new cluster start at about the same time.
-        let pause = if began.elapsed() < LEVEL_INTERVAL || levels.awaits_first_level() {
-            LEVEL_INTERVAL_AT_FIRST
+        // A node that joins an old cluster starts without a state, which has level 0.
+        let is_served = levels.local.with_state(State::level) >= OLDEST_SERVED_LEVEL;
+        let pause = if began.elapsed() < LEVEL_INTERVAL || !is_served {
+            LEVEL_INTERVAL_SHORT
         } else {
             LEVEL_INTERVAL
         };
@@ -500,19 +494,19 @@ mod tests {
     #[test]
     fn a_level_is_raised_after_all_members_support_it_long_enough() {
         let day = Some(24 * HOUR);
-        // The cluster is at level 0, and this node has supported level 2 for more than a day.
-        let own = support(/* level */ 2, /* hours */ 30);
+        // The cluster is at level 6, and this node has supported level 8 for more than a day.
+        let own = support(/* level */ 8, /* hours */ 30);
         let next =
-            |supports: &[Option<LevelSupport>], delay| next_level(0, own, &others(supports), delay);
+            |supports: &[Option<LevelSupport>], delay| next_level(6, own, &others(supports), delay);
         let waiting_for = |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned());
-            NextLevel::Waiting(1, LevelWaitReason::Members(names.collect()))
+            NextLevel::Waiting(7, LevelWaitReason::Members(names.collect()))
         };
 
         // The level waits for members that don't respond, or don't support it.
         let silent = None;
-        let upgraded = Some(support(/* level */ 2, /* hours */ 99));
-        let outdated = Some(support(/* level */ 0, /* hours */ 99));
+        let upgraded = Some(support(/* level */ 8, /* hours */ 99));
+        let outdated = Some(support(/* level */ 6, /* hours */ 99));
         assert_eq!(next(&[silent, upgraded], day), waiting_for(&["node1"]));
         assert_eq!(
             next(&[outdated, upgraded, silent], day),
@@ -521,29 +515,29 @@ mod tests {
 
         // The member that was upgraded last decides when the delay ends.
         let late = [
-            Some(support(/* level */ 2, /* hours */ 23)),
-            Some(support(/* level */ 3, /* hours */ 99)),
+            Some(support(/* level */ 8, /* hours */ 23)),
+            Some(support(/* level */ 9, /* hours */ 99)),
         ];
         assert_eq!(
             next(&late, day),
-            NextLevel::Waiting(2, LevelWaitReason::Time(HOUR))
+            NextLevel::Waiting(8, LevelWaitReason::Time(HOUR))
         );
-        assert_eq!(next(&late, Some(23 * HOUR)), NextLevel::Due(2));
+        assert_eq!(next(&late, Some(23 * HOUR)), NextLevel::Due(8));
 
         // If automatic raising is disabled, the level waits for an operator.
         assert_eq!(
             next(&late, /* delay */ None),
-            NextLevel::Waiting(2, LevelWaitReason::Operator)
+            NextLevel::Waiting(8, LevelWaitReason::Operator)
         );
 
         // The next level is the highest one that all members support.
-        let behind = Some(support(/* level */ 1, /* hours */ 99));
-        assert_eq!(next(&[behind], day), NextLevel::Due(1));
-        assert_eq!(next(&[], day), NextLevel::Due(2));
+        let behind = Some(support(/* level */ 7, /* hours */ 99));
+        assert_eq!(next(&[behind], day), NextLevel::Due(7));
+        assert_eq!(next(&[], day), NextLevel::Due(8));
 
-        // A cluster at level 2 already has this node's highest level.
+        // A cluster at level 8 already has this node's highest level.
         assert_eq!(
-            next_level(2, own, &others(&[silent]), day),
+            next_level(8, own, &others(&[silent]), day),
             NextLevel::Unsupported
         );
     }
@@ -557,30 +551,16 @@ mod tests {
         };
         let settings = [Some(Duration::ZERO), Some(2 * HOUR), None];
         assert_eq!(settings.map(with_other), [Some(HOUR), Some(2 * HOUR), None]);
-        own.record_bootstrap();
-        let immediately = Some(Duration::ZERO);
-        assert_eq!(settings.map(with_other), [immediately, immediately, None]);
     }
 
     #[test]
-    fn a_restarted_founder_does_not_wait_for_a_founder_that_still_runs() {
-        let restarted = FeatureLevelTracker::new(FOUNDER_AGE, Some(HOUR));
-        let running = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
-        running.record_bootstrap();
-        let others = others(&[Some(running.support())]);
-        let delay = restarted.raise_delay(&others);
-        let next = next_level(0, restarted.support(), &others, delay);
-        assert_eq!(next, NextLevel::Due(supported()));
-    }
+    fn a_level_that_is_not_served_is_raised_at_once_and_only_as_far_as_needed() {
+        let own = support(/* level */ 7, /* hours */ 0);
+        let next = |other| next_level(2, own, &others(&[other]), /* delay */ None);
+        let waiting = NextLevel::Waiting(6, LevelWaitReason::Members(vec!["node1".to_owned()]));
 
-    #[test]
-    fn a_new_cluster_raises_its_level_immediately_unless_disabled() {
-        let levels = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
-        assert_eq!(levels.raise_delay(&[]), Some(HOUR));
-        levels.record_bootstrap();
-        assert_eq!(levels.raise_delay(&[]), Some(Duration::ZERO));
-        let manual = FeatureLevelTracker::new(Duration::ZERO, None);
-        manual.record_bootstrap();
-        assert_eq!(manual.raise_delay(&[]), None);
+        assert_eq!(next(None), waiting);
+        assert_eq!(next(Some(support(/* level */ 5, /* hours */ 99))), waiting);
+        assert_eq!(next(Some(own)), NextLevel::Due(6));
     }
 }

@@ -1,8 +1,5 @@
 //! Trait for calling other nodes. The transport implements it over the network, and tests implement
 //! it with direct calls.
-//!
-//! A node of an older release doesn't report all fields of a [`NodeDescription`]. The comment on
-//! such a field says which value it has in that case.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -130,7 +127,7 @@ impl NodeDescription {
 
     /// Returns whether the node is ready to lead a cluster with the feature level `level`.
     pub(crate) fn can_lead(&self, level: Level) -> bool {
-        // Older releases don't report their readiness, so assume that they are ready.
+        // A node reports no phase until its API has started. Assume that it is ready.
         let is_ready = self.phase.is_empty() || self.phase == Phase::Ready.as_str();
         is_ready && self.support.level >= level && !self.is_disk_full
     }
@@ -159,7 +156,7 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>>;
 
     /// Requests the facts about the member `node` for a diagnosis. Returns `None` if the member
-    /// doesn't respond, is starting or stopping, or runs an older release.
+    /// doesn't respond, or is starting or stopping.
     fn report<'a>(
         &'a self,
         node: NodeId,

@@ -2,13 +2,11 @@
 
 use std::io;
 
-use keswick_wire::released_texts::NAME_LOOKUP;
-
 /// Why the current addresses of a host are unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LookupError {
     /// The system's resolver has returned an error.
-    #[error("{NAME_LOOKUP} '{host}' has failed: {reason}")]
+    #[error("the lookup of the name '{host}' has failed: {reason}")]
     Failed {
         /// The host name.
         host: String,
@@ -16,7 +14,7 @@ pub enum LookupError {
         reason: String,
     },
     /// The first lookup of this host name is still in progress.
-    #[error("{NAME_LOOKUP} '{0}' has not finished")]
+    #[error("the lookup of the name '{0}' has not finished")]
     Unfinished(String),
 }
 

@@ -11,7 +11,6 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use keswick_base::log_throttle::LogThrottle;
-use keswick_wire::released_texts::NAME_LOOKUP;
 use tokio::sync::Notify;
 
 use crate::LookupError;
@@ -284,7 +283,7 @@ impl Name {
             Some(error) => Some(error.to_string()),
             None => is_slow.then(|| {
                 format!(
-                    "{NAME_LOOKUP} '{}' takes more than {SLOW_LOOKUP:?}",
+                    "the lookup of the name '{}' takes more than {SLOW_LOOKUP:?}",
                     self.host
                 )
             }),

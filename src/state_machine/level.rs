@@ -31,6 +31,10 @@ const RELEASES: &[&str] = &[
 /// Feature level of this release: the highest of the levels below.
 const RELEASE_LEVEL: Level = NAMED_ADMINS_LEVEL;
 
+/// Lowest level at which nodes serve clients. The levels below it matter only for applying the
+/// log entries that old releases have stored.
+pub const OLDEST_SERVED_LEVEL: Level = 6;
+
 /// Feature level that introduced key versions.
 pub const KEY_VERSIONS_LEVEL: Level = 2;
 
@@ -51,12 +55,6 @@ pub const REMOVED_KEY_RULES_LEVEL: Level = 3;
 
 /// Feature level from which a migration out of the cluster keeps the keys as removed keys.
 pub const KEPT_AFTER_MIGRATION_LEVEL: Level = 3;
-
-/// Feature level from which only nodes that prove to have a root key may change policies.
-pub const ROOT_KEY_PROOFS_LEVEL: Level = 3;
-
-/// Feature level from which all members know that the secrets of AWS KMS clients can be replaced.
-pub const AWS_SECRET_REPLACEMENT_LEVEL: Level = 3;
 
 /// Feature level that introduced key names with dots.
 const DOTTED_NAMES_LEVEL: Level = 3;

@@ -129,7 +129,7 @@ pub enum Rejection {
     /// Exists since level 2.
     #[error(
         "the deleted key includes others, and can be restored under another name only from feature \
-         level 3 on; run 'kes cluster upgrade'"
+         level 3 on"
     )]
     HasAddedKeys,
     /// The key is protected against deletion. Exists since level 3.

@@ -28,7 +28,7 @@ use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
 use crate::keys::secrets::SecretUsage;
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
-use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
+use crate::level::Level;
 use crate::members::MemberRecord;
 use crate::record::{
     AssignmentRecord, ClaimRecord, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId,
@@ -311,23 +311,6 @@ impl State {
             .chain(removed)
             .map(KeyRecord::level)
             .chain(self.policies.values().map(PolicyRecord::level))
-            .max()
-            .unwrap_or_default()
-    }
-
-    /// Returns the lowest feature level that can store all current and removed keys. Reads all
-    /// names.
-    pub fn level_of_keys(&self) -> Level {
-        let names = self.key_names().into_iter().map(level_of_name);
-        let stages = self.deleted.values().map(|deleted| deleted.stage.level());
-        let versions = self.needs_versions().then_some(KEY_VERSIONS_LEVEL);
-        let attributes = (!self.attributes.is_empty()).then_some(KEY_ATTRIBUTES_LEVEL);
-
-        names
-            .chain(stages)
-            .chain(versions)
-            .chain([self.level_of_key_types()])
-            .chain(attributes)
             .max()
             .unwrap_or_default()
     }

@@ -181,7 +181,6 @@ impl Storage {
             history,
             loaded: loaded_state,
             damage,
-            was_used_by_older_release,
         } = repair::startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
 
         let last_applied = loaded_state.applied.last_applied;
@@ -219,7 +218,6 @@ impl Storage {
             cleanup_tracker: cleanup_tracker.clone(),
             state_writer: state_store.writer(),
             write_delay: WriteDelay::default(),
-            was_used_by_older_release,
         };
 
         // Measure the free space before the first write needs the value. Ignore the error: the
@@ -267,7 +265,6 @@ pub struct StorageHandle {
     /// Writes the applied state to the database.
     state_writer: StateWriter,
     write_delay: WriteDelay,
-    was_used_by_older_release: bool,
 }
 
 impl StorageHandle {
@@ -289,13 +286,6 @@ impl StorageHandle {
     /// Returns the trace contexts of the proposals that are being traced.
     pub fn traced_proposals(&self) -> &TracedProposals {
         &self.traced_proposals
-    }
-
-    /// Returns whether the node may have been downgraded before this start: the log mirror was
-    /// missing or outdated, as it is after a release without a mirror has used the data directory.
-    /// Also true for a new or a rebuilt database, which has no mirror either.
-    pub fn was_used_by_older_release(&self) -> bool {
-        self.was_used_by_older_release
     }
 
     /// Returns whether this node is one of the members with which the cluster was created, and no

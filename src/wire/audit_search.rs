@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::released_texts::is_retention_gap;
-
 /// Value of `policy` in the records of the admin. No policy can have this name.
 pub const ADMIN_POLICY: &str = "(admin)";
 
@@ -77,7 +75,7 @@ pub struct SearchPart {
     /// Reasons why matching requests may be missing from the result.
     pub gaps: Vec<String>,
     /// Whether the first entry of `gaps` reports that the period begins before the oldest file of
-    /// the audit log. Only the last part has this field, and older releases omit it.
+    /// the audit log. Only the last part has this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_gap_is_retention: Option<bool>,
     /// Other facts about the period.
@@ -95,12 +93,7 @@ impl SearchPart {
     /// Returns the index of the entry in `gaps` which reports that the searched period begins
     /// before the oldest file of the audit log. Returns `None` if there is no such entry.
     pub fn retention_gap(&self) -> Option<usize> {
-        match self.first_gap_is_retention {
-            Some(true) if !self.gaps.is_empty() => Some(0),
-            Some(_) => None,
-            // Older releases omit the field, so recognize the gap by its text.
-            None => self.gaps.iter().position(|gap| is_retention_gap(gap)),
-        }
+        (self.first_gap_is_retention == Some(true) && !self.gaps.is_empty()).then_some(0)
     }
 }
 
@@ -116,7 +109,7 @@ pub struct SearchedServer {
     /// Names of the members by their IDs.
     pub members: BTreeMap<String, String>,
     /// The members that the node has ever had. Empty for a single server, and absent while a node
-    /// starts and in older releases.
+    /// starts.
     pub history: Option<MemberHistory>,
     /// Random ID of the open log, which shows whether two addresses lead to one server. Empty
     /// without a log.
@@ -166,7 +159,7 @@ pub struct Activity {
     pub operation: String,
     /// `allowed`, `denied` or `failed`.
     pub outcome: String,
-    /// Whether a failed change may have been made; omitted if not, and by older releases.
+    /// Whether a failed change may have been made; omitted if not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_result_unknown: bool,
 }

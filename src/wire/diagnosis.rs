@@ -24,7 +24,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use keswick_base::absence::AbsenceCause;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::RECENT_PERIOD;
-use keswick_base::phase::Phase;
 use serde::{Deserialize, Serialize};
 
 pub use self::former_data::{FormerData, FormerSnapshot};
@@ -33,7 +32,6 @@ pub use self::secrets::{
     ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts, WRAP_OR_REMOVE_SERVICE,
 };
 pub use self::snapshots::{BucketEncryption, ScheduledSnapshots, SnapshotFile, SnapshotState};
-use crate::released_texts;
 use crate::status::{CacheStatus, KeystoreStatus, reader};
 
 /// How much of a [`NodeReport`] is filled in.
@@ -74,7 +72,7 @@ pub struct SurveyedMember {
     /// Why the member didn't respond.
     pub error: String,
     /// Cause of `error`: `stopped`, `lookup`, `clock`, `sealed`, `hung_disk`,
-    /// `other_data_directory` or `other`. Omitted without an error, and by older releases.
+    /// `other_data_directory` or `other`. Omitted without an error.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cause: String,
     /// Why the member can't connect to the server that has queried it. Empty if it can, or if that
@@ -85,10 +83,9 @@ pub struct SurveyedMember {
 }
 
 impl SurveyedMember {
-    /// Returns why the member doesn't respond. For older releases, the cause is derived from the
-    /// text of `error`.
+    /// Returns why the member doesn't respond.
     pub fn absence_cause(&self) -> AbsenceCause {
-        released_texts::absence_cause(&self.cause, &self.error)
+        AbsenceCause::named(&self.cause)
     }
 }
 
@@ -111,7 +108,7 @@ pub struct NodeReport {
     /// may be empty.
     pub not_ready: BTreeMap<String, String>,
     /// Number of entered key shares for each root key that still lacks some; omitted unless the
-    /// node's startup is blocked, and by older releases.
+    /// node's startup is blocked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entered_key_shares: Option<Vec<usize>>,
     /// Unix time at which the server certificate expires, if known.
@@ -134,10 +131,10 @@ pub struct NodeReport {
     /// Status of the external keystore. `None` if the cluster stores the keys.
     pub keystore: Option<KeystoreStatus>,
     /// Whether the keystore may treat key names that differ only in case as one key; omitted if
-    /// not, and by older releases.
+    /// not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ignores_case: bool,
-    /// Value of `aws_kms.clients_key`; omitted by older releases.
+    /// Value of `aws_kms.clients_key`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub clients_key: String,
     /// Status of the key cache.
@@ -173,24 +170,18 @@ pub struct NodeReport {
 
 impl NodeReport {
     /// Returns whether the report has only basic facts, and default values in its other fields.
-    /// That happens if the member is still starting, is slow, or runs a release without reports.
+    /// That happens if the member is still starting, or is slow.
     pub fn is_partial(&self) -> bool {
         self.time.is_none()
     }
 
     /// Returns whether no key share has been entered for any of the node's root keys. `split_keys`
-    /// is the number of root keys that were split into shares. For older releases, the result is
-    /// derived from the text in `not_ready`.
+    /// is the number of root keys that were split into shares.
     pub fn has_no_key_shares(&self, split_keys: usize) -> bool {
-        match &self.entered_key_shares {
-            // A key with enough shares is missing from `counts`, so a shorter list means that
-            // shares were entered.
-            Some(counts) => counts.len() >= split_keys && counts.iter().all(|count| *count == 0),
-            None => {
-                let details = self.not_ready.get(Phase::Sealed.as_str());
-                released_texts::has_no_key_shares(details.map_or("", String::as_str), split_keys)
-            }
-        }
+        // A key with enough shares is missing from `counts`, so a shorter list means that shares
+        // were entered.
+        let counts = self.entered_key_shares.as_deref().unwrap_or_default();
+        counts.len() >= split_keys && counts.iter().all(|count| *count == 0)
     }
 }
 

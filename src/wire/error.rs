@@ -1,6 +1,6 @@
 //! Body of an error response, and the error messages that are part of the protocol.
 //!
-//! Clients compare these messages, so they must not change. [`crate::released_texts`] has the
+//! Clients compare these messages, so they must not change. [`crate::message_texts`] has the
 //! fragments of other messages that clients search for.
 
 use keswick_base::text::redaction::redact_name;

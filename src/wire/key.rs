@@ -297,7 +297,6 @@ pub struct DeletedKeyList {
     #[serde(default)]
     pub keys: Vec<DeletedKeyDescription>,
     /// Hours for which a key that is removed now can be restored; 0 if its removal would be final.
-    /// Older servers omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_hours: Option<u32>,
     /// Pattern that requests the next page; omitted on the last page.

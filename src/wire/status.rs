@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::lenient::{is_false, is_zero, truncated_integer};
 use crate::migration::SkippedEntries;
-use crate::released_texts;
 
 /// Response body of `/version`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -63,8 +62,8 @@ pub struct StatusResponse {
     /// not by MinIO KES.
     ///
     /// One of `ready`, `starting`, `no quorum`, `stale`, `sealed`, `outdated`, `excluded`,
-    /// `removed`, `restoring`, `draining`, `disk full`, `disk not responding`,
-    /// `keystore unreachable`, `keystore unavailable` or `overloaded`.
+    /// `removed`, `restoring`, `upgrading`, `draining`, `disk full`, `directory lost`, `disk not
+    /// responding`, `keystore unreachable`, `keystore unavailable` or `overloaded`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub phase: String,
     /// Further reasons why the server can't serve requests, as names of phases. Only sent to
@@ -109,14 +108,6 @@ pub struct NodeStatus {
     /// Whether the node's data directory was deleted or moved; omitted if not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub directory_lost: bool,
-}
-
-impl NodeStatus {
-    /// Returns whether the responding node has lost its data directory. Older releases report that
-    /// only in the text of `problem`.
-    pub fn is_directory_lost(&self) -> bool {
-        self.directory_lost || released_texts::is_directory_lost(&self.problem)
-    }
 }
 
 /// Status of the keystore, in the response of `/v1/status`. Times are in RFC 3339 format.

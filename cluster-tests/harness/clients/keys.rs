@@ -9,21 +9,12 @@ use serde_json::{Value, json};
 use crate::harness::clients::requests::{send, send_ok};
 use crate::harness::cluster::Node;
 use crate::harness::http::{ClientSettings, Response};
-use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
+use crate::harness::wait::pace;
 
-/// Rotates `key` and returns the new version. Retries until a new cluster has reached the required feature level.
+/// Rotates `key` and returns the new version.
 pub(crate) async fn rotate(dial: &ClientSettings, key: &str) -> u64 {
-    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
-    let path = format!("/v1/key/rotate/{key}");
-    loop {
-        let answer = send(dial, "PUT", &path, &Value::Null).await;
-        if answer.status == 200 {
-            return answer.json()["version"].as_u64().expect("a number");
-        }
-
-        assert!(answer.text().contains("feature level"), "{}", answer.text());
-        wait.retry(answer.text()).await;
-    }
+    let answer = send_ok(dial, "PUT", &format!("/v1/key/rotate/{key}"), &Value::Null).await;
+    answer["version"].as_u64().expect("a number")
 }
 
 pub(crate) async fn encrypt(dial: &ClientSettings, key: &str) -> Value {

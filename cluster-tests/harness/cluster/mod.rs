@@ -355,8 +355,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes of a new cluster are ready. Also waits for the feature level and the predefined key, which
-    /// timers write a little later.
+    /// Waits until all nodes of a new cluster are ready. Also waits for the predefined key, which a timer writes a
+    /// little later.
     pub(crate) async fn until_founded(&self) {
         self.until_all_ready().await;
 
@@ -364,12 +364,9 @@ impl Cluster {
         for node in &self.nodes {
             let expects_key = node.config.contains("name: predefined-key")
                 && !node.config.contains("\nkeystore:");
-            let is_founded = |status: Value| {
-                status["level"] == FEATURE_LEVEL && (!expects_key || status["keys"] != 0)
-            };
+            let is_founded = |status: Value| !expects_key || status["keys"] != 0;
             while !node.status().await.is_some_and(is_founded) {
-                wait.retry(format!("{} lacks the feature level or its key", node.name))
-                    .await;
+                wait.retry(format!("{} lacks its key", node.name)).await;
             }
         }
     }

@@ -70,12 +70,24 @@ pub(crate) async fn add_second_site(cluster: &mut Cluster, learners: usize, sett
     }
 }
 
-/// Replaces the cluster of `node` with a new one that has the feature level `level`.
-pub(crate) async fn found_again(node: &mut Node, level: u32) {
+/// Replaces the cluster of `node` with a new one.
+pub(crate) async fn found_again(node: &mut Node) {
     node.kill();
     std::fs::remove_dir_all(node.run.path("data")).expect("removed");
 
-    node.run.set_variable("KES_TEST_LEVEL", &level.to_string());
     node.start();
     node.until_ready().await;
+}
+
+/// Starts a single node, and restores the policies `app`, `old-wide` and `old-mixed` from a snapshot file. Release 0.6.0
+/// has written them, so their KV rules are inactive.
+pub(crate) async fn start_with_inactive_kv_rules(node: &mut Node) {
+    let root_key = include_str!("../../data/inactive-kv-rules/root.key");
+    node.run.write("root.key", root_key);
+    let snapshot = include_bytes!("../../data/inactive-kv-rules/snapshot");
+    node.run.write("old.snapshot", snapshot);
+
+    node.start();
+    node.until_ready().await;
+    node.kes_ok("cluster snapshot restore old.snapshot");
 }

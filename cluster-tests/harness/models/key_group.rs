@@ -48,8 +48,7 @@ pub(crate) struct KeyGroup {
 impl KeyGroup {
     /// Returns a group without keys, for a cluster that keeps removed keys.
     pub(crate) fn new(prefix: String) -> Self {
-        let mut model = Model::default();
-        model.expect(&Step::Raise, RETENTION_HOURS);
+        let model = Model::default();
         Self {
             prefix,
             model,

@@ -156,9 +156,8 @@ scenario_upgrades() {
     prints_exactly "$members" voters
 }
 
-scenario_released() {
+install_released_chart() {
     prepare_release
-    local members
     cat >kms.yaml <<'END'
 image: { repository: registry.example.org/keswick }
 snapshots: { enabled: true }
@@ -176,6 +175,11 @@ END
     retry 180 is_healthy
     create_first_key
     check_cluster 3
+}
+
+scenario_released() {
+    install_released_chart
+    local members
     members=$(voters)
 
     step "the released chart is upgraded with its values"
@@ -184,6 +188,18 @@ END
     check_cluster 3
     prints_exactly "$members" voters
     mentions config.cluster.id kes diagnose
+}
+
+scenario_stopped() {
+    install_released_chart
+    local members
+    members=$(voters)
+
+    step "the released chart is upgraded while all nodes are stopped"
+    follow 'Upgrade from an older release' 1 >/dev/null
+    check_cluster 3
+    prints_exactly "$members" voters
+    kes cluster status
 }
 
 # One machine is all that a drain of the others would leave.

@@ -109,24 +109,21 @@ fn leader_and_term(cluster: &Cluster) -> Option<(usize, u64)> {
     ))
 }
 
-/// Kills the leader of a new cluster before it can raise the feature level.
+/// Kills the leader of a new cluster as soon as the cluster has its ID.
 pub(crate) fn kill_founding_leader(cluster: &mut Cluster) {
     cluster.run_until(STEP_LIMIT, |cluster| {
         cluster.observer.state().cluster_id().is_some()
     });
+    if cluster.observer.state().level() != OLD_RELEASE {
+        fail(
+            Invariant::NewClustersHaveTheirLevel,
+            "the cluster has an ID, but not its level",
+        );
+    }
     if let Some(leader) = cluster.leader() {
-        // The level is only raised while all members respond. Keep the former leader away until another node leads.
         cluster.kill(leader, NEVER);
         cluster.run_until(STEP_LIMIT, |cluster| cluster.leader().is_some());
         cluster.nodes[leader].starts_at = now();
-    }
-    if !cluster.run_until(STEP_LIMIT, |cluster| {
-        cluster.observer.state().level() == OLD_RELEASE
-    }) {
-        fail(
-            Invariant::NewClustersRaiseTheLevel,
-            "the next leader doesn't raise the level",
-        );
     }
 }
 

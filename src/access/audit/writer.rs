@@ -96,8 +96,7 @@ fn open(
     line::hex(&mut public_key, &log.public_key());
     let file = path.display().to_string();
     let public_key = String::from_utf8_lossy(&public_key);
-    // Log filters that were written for released versions expect this record in the module `node`.
-    tracing::info!(target: "keswick_node", file, public_key = &*public_key, "audit log opened");
+    tracing::info!(file, public_key = &*public_key, "audit log opened");
 
     let mut writer = Writer {
         log,

@@ -64,11 +64,10 @@ pub enum AccessDenied<'a> {
         path: &'a str,
     },
     /// The path is that of a KV (key-value) secret, and the policy's rules for such secrets are
-    /// inactive. They only become active when an admin writes the policy on a cluster that supports
-    /// KV secrets.
+    /// inactive. They only become active when an admin writes the policy again.
     #[error(
         "access denied: the KV rules of policy '{0}' grant nothing until an admin writes the \
-         policy again, after 'kes cluster upgrade'"
+         policy again"
     )]
     InactiveSecretRules(Arc<str>),
     /// A rule of the policy denies the path.

@@ -11,7 +11,6 @@ use keswick_base::identity::Identity;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_crypto::signing_secret::{SecretAge, unsalted_message_for};
 use keswick_keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
-use keswick_state_machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
 use keswick_wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};
 use keswick_wire::go_json::to_go_json;
 
@@ -49,8 +48,6 @@ pub(crate) async fn change(
         .into());
     }
 
-    check_feature_level(api).await?;
-
     let change = AwsSecretsChange {
         replaces: body.replace,
         keep_old_seconds: body.keep_old_seconds,
@@ -82,27 +79,6 @@ pub(crate) async fn change(
     Ok(Reply::json(to_go_json(&AwsSecretsResponse {
         old_secrets_until: until.to_rfc3339(),
     })))
-}
-
-/// Checks that no member runs a release that would keep accepting the old secrets, and reject the
-/// new ones.
-async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
-    let Some(cluster) = &api.cluster else {
-        return Ok(());
-    };
-
-    match cluster
-        .feature_level()
-        .await
-        .map_err(ApiError::Membership)?
-    {
-        AWS_SECRET_REPLACEMENT_LEVEL.. => Ok(()),
-        level => Err(KeyError::refused(format!(
-            "this requires feature level {AWS_SECRET_REPLACEMENT_LEVEL}, and the cluster has level \
-             {level}; update all members, then run 'kes cluster upgrade'"
-        ))
-        .into()),
-    }
 }
 
 /// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old

@@ -149,7 +149,7 @@ pub(crate) async fn promote(
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let name = request.resource().to_owned();
-    let force = is_forced(request, body);
+    let force = is_forced(request, body)?;
     run_membership_change(
         api,
         request,
@@ -238,7 +238,7 @@ pub(crate) async fn remove_essential_key(
     let keystore = cluster(api)?.keystore();
     let name = key_name(request)?;
     // As before the purge of a key, all members must confirm the change, unless it is forced.
-    let confirmation = if is_forced(request, body) {
+    let confirmation = if is_forced(request, body)? {
         PurgePrecondition::Skipped
     } else {
         PurgePrecondition::Required
@@ -270,7 +270,7 @@ pub(crate) async fn remove(
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let name = request.resource().to_owned();
-    let force = is_forced(request, body);
+    let force = is_forced(request, body)?;
     run_membership_change(api, request, "remove member", name, move |cluster, name| {
         Box::pin(cluster.remove(name, force))
     })
@@ -283,7 +283,7 @@ pub(crate) async fn leave(
     body: &Body,
 ) -> Result<Reply, ApiError> {
     let log_subject = "this node".to_owned();
-    let force = is_forced(request, body);
+    let force = is_forced(request, body)?;
     run_membership_change(api, request, "remove", log_subject, move |cluster, _| {
         Box::pin(cluster.leave(force))
     })
@@ -291,12 +291,16 @@ pub(crate) async fn leave(
 }
 
 /// Returns whether `body` asks to skip the checks, and adds that to the audit record.
-fn is_forced(request: &RoutedRequest<'_>, body: &Body) -> bool {
-    let is_forced = matches!(body, Body::Complete(body) if wire::parse_member_change(body).force);
+fn is_forced(request: &RoutedRequest<'_>, body: &Body) -> Result<bool, ApiError> {
+    let Body::Complete(body) = body else {
+        return Err(ApiError::InvalidBody);
+    };
+    let change = wire::parse_member_change(body).map_err(|_| ApiError::InvalidBody)?;
+    let is_forced = change.force;
     if is_forced {
         request.common.add_detail("forced", Detail::text("true"));
     }
-    is_forced
+    Ok(is_forced)
 }
 
 type Change<'a> = Pin<Box<dyn Future<Output = Result<(), MembershipError>> + Send + 'a>>;

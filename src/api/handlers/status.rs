@@ -54,6 +54,9 @@ pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     if let Some(sealed) = api.seal_status() {
         return Err(ApiError::Sealed(sealed));
     }
+    if let Some(reason) = api.upgrade_wait_reason() {
+        return Err(ApiError::Upgrading(reason));
+    }
     let is_decrypt_only = request.head.has_flag(DECRYPT_ONLY);
 
     // Decrypting needs no leader, so use the last known phase. Determining the current phase waits

@@ -5,15 +5,13 @@ use keswick_access::audit::Detail;
 use keswick_cluster::ClusterAdmin;
 use keswick_crypto::vault::{AcceptedLosses, VaultBackup, VaultKey};
 use keswick_keys::gateway::StoreCall;
+use keswick_keys::vault_import::is_version_of;
 use keswick_keys::{
     Decrypt, Encrypt, Generate, KeyError, Operation, Permission, Rewrap, Transit, offload_if_large,
 };
-use keswick_state_machine::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
 use keswick_wire::request::{parse_decrypt, parse_encrypt, parse_generate, parse_hmac};
 use keswick_wire::response;
-use keswick_wire::transit::{
-    BackupRequest, COMPARE_SIGNING_BACKUP_QUERY, HMAC_VERSION_HEADER, TransitQuery,
-};
+use keswick_wire::transit::{BackupRequest, HMAC_VERSION_HEADER, TransitQuery};
 
 use super::key::{ciphertext_reply, parse_body, plaintext_reply, secret_reply};
 use crate::context::Api;
@@ -72,43 +70,33 @@ pub(crate) async fn compare(
     if let Some(cluster) = &api.cluster
         && comparison.as_ref().is_err_and(KeyError::is_not_found)
     {
-        check_cluster_accepts_import(cluster, request, /* has_backup */ key.is_some()).await?;
+        check_cluster_accepts_import(cluster, request, key.as_ref()).await?;
     }
 
     Ok(comparison.map(|()| Reply::empty())?)
 }
 
-/// Checks that `cluster` could store the key that `request` wants to import.
+/// Checks that `cluster` could store the key that `request` wants to import, and has not removed
+/// an earlier copy of it.
 async fn check_cluster_accepts_import(
     cluster: &ClusterAdmin,
     request: &RoutedRequest<'_>,
-    has_backup: bool,
+    backup: Option<&VaultKey>,
 ) -> Result<(), ApiError> {
-    let is_signing_key = request.head.query == Some(COMPARE_SIGNING_BACKUP_QUERY);
-    let feature_level = if is_signing_key {
-        SIGNING_KEYS_LEVEL
-    } else {
-        IMPORTED_KEYS_LEVEL
-    };
-    cluster
-        .require_level(feature_level)
-        .await
-        .map_err(|error| KeyError::store(StoreCall::Create, error))?;
-
-    let was_removed = cluster
+    let removed_versions = cluster
         .check_import(request.resource())
+        .await
         .map_err(|error| KeyError::store(StoreCall::Create, error))?;
 
     // A client without a backup is about to get one by making the key exportable in Vault. That
     // can't be undone, so also check that the cluster accepts new keys.
-    if !has_backup {
-        cluster
-            .check_accepts_keys()
-            .await
-            .map_err(|error| KeyError::store(StoreCall::Create, error))?;
-    }
+    let Some(backup) = backup else {
+        let checked = cluster.check_accepts_keys().await;
+        return Ok(checked.map_err(|error| KeyError::store(StoreCall::Create, error))?);
+    };
 
-    if was_removed {
+    let mut versions = removed_versions.iter();
+    if versions.any(|(number, value)| is_version_of(backup, *number, value)) {
         return Err(ApiError::KeyRemoved);
     }
     Ok(())

@@ -128,6 +128,8 @@ pub enum ApiError {
     NotReady(Phase),
     /// The node is sealed and waiting for key shares.
     Sealed(NodeSealed),
+    /// The cluster's feature level is too low to serve clients, for this reason.
+    Upgrading(String),
     /// This node can't use the submitted key share.
     UselessShare(UnusableShare),
     /// The submitted value is not a key share.
@@ -165,7 +167,9 @@ impl ApiError {
             Self::Overloaded | Self::MemoryLimit => Rejection::Overload,
             Self::BodyTimedOut => Rejection::SlowBody,
             Self::TimedOut => Rejection::TimedOut,
-            Self::NotReady(_) | Self::Sealed(_) | Self::KeyStateUnknown => Rejection::NotServing,
+            Self::NotReady(_) | Self::Sealed(_) | Self::Upgrading(_) | Self::KeyStateUnknown => {
+                Rejection::NotServing
+            }
             _ => return None,
         })
     }

@@ -17,7 +17,7 @@ use keswick_raft::{ClusterError, MembershipError, ProposeError, SnapshotReadErro
 use keswick_telemetry::levels::Module;
 use keswick_wire::error::{ROUTE_NOT_FOUND, invalid_name, invalid_pattern};
 use keswick_wire::go_json::to_go_json;
-use keswick_wire::released_texts::UNKNOWN_RESULT;
+use keswick_wire::message_texts::UNKNOWN_RESULT;
 use keswick_wire::reload::NOT_APPLIED_STATUS;
 
 use crate::message::error::ApiError;
@@ -213,6 +213,7 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         }
         ApiError::InvalidLogLevel(text) => (400, format!("invalid log level '{text}'").into()),
         ApiError::NotReloaded(report) => (NOT_APPLIED_STATUS, report.message.clone().into()),
+        ApiError::Upgrading(reason) => (503, reason.clone().into()),
         ApiError::Sealed(sealed) => (503, sealed.to_string().into()),
         ApiError::UselessShare(error) => (400, error.to_string().into()),
         ApiError::InvalidShare(error) => (400, error.to_string().into()),
@@ -315,7 +316,6 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
         | PolicyChangeError::InUse { .. }
         | PolicyChangeError::Overridden(_)
         | PolicyChangeError::AdminConflict
-        | PolicyChangeError::LevelTooLow
         | PolicyChangeError::TooMany => 409,
         PolicyChangeError::TooLarge => 413,
         PolicyChangeError::Propose(ProposeError::Cluster(ClusterError::Overloaded)) => {
@@ -360,7 +360,6 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
         RestoreError::NotEmpty(_)
         | RestoreError::KeysElsewhere(_)
         | RestoreError::NoKeysHere
-        | RestoreError::LevelTooLow { .. }
         | RestoreError::RootKeyMissing { .. }
         | RestoreError::Objection(_)
         | RestoreError::Busy
@@ -394,11 +393,13 @@ fn not_ready_message(phase: Phase) -> Option<&'static str> {
         Phase::Starting => "server is starting: waiting for cluster quorum",
         Phase::Restoring => "a snapshot is being restored",
         Phase::Outdated => "this node must be updated; its error log names the required release",
+        Phase::Upgrading => "not all members of the cluster have been upgraded",
         Phase::Excluded => "the cluster was recovered without this node",
         Phase::Removed => "this node was removed from the cluster",
         Phase::Sealed => "server is sealed: a root key of the cluster is missing or wrong",
         Phase::NoQuorum => "cluster has no quorum",
         Phase::DiskFull => "disk full; writes are rejected",
+        Phase::DirectoryLost => "the data directory was deleted or moved; writes are rejected",
         Phase::DiskHung => "the disk of this node is not responding; changes are rejected",
         Phase::Unrecorded => "audit log not writable",
         Phase::DecryptOnly => "this node has no quorum and only decrypts",

@@ -49,6 +49,12 @@ pub(crate) trait FrontEndOperation: Copy {
     /// shares).
     fn is_served_while_sealed(self) -> bool;
 
+    /// Returns whether this operation is available while the cluster's feature level is too low to
+    /// serve clients.
+    fn is_served_while_upgrading(self) -> bool {
+        self.is_served_while_sealed()
+    }
+
     /// Returns the response that reports `error` in this API.
     fn error_reply(self, error: &ApiError) -> Reply;
 
@@ -255,7 +261,8 @@ fn reason_not_to_serve(
             Some(ApiError::MemoryLimit)
         }
         (_, Some(sealed)) if !call.is_served_while_sealed() => Some(ApiError::Sealed(sealed)),
-        _ => None,
+        _ if call.is_served_while_upgrading() => None,
+        _ => api.upgrade_wait_reason().map(ApiError::Upgrading),
     }
 }
 

@@ -18,7 +18,7 @@ use keswick_keystore::StoreError;
 use keswick_state_machine::VersionStage;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
-use keswick_wire::released_texts::KV_FAILURE_PREFIX;
+use keswick_wire::message_texts::KV_FAILURE_PREFIX;
 
 use crate::context::Api;
 use crate::message::error::ApiError;

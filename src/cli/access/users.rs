@@ -488,15 +488,10 @@ async fn assignments(server: &Client, rights: &Rights) -> Result<Vec<Assignment>
 /// Returns whether `name` is the `aws_kms.clients_key` of `node`, or the default of that setting if
 /// it is unknown.
 fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
-    // Older releases omit the field `clients_key`, so fall back to the list of settings.
-    let reported = node.and_then(|node| {
-        if node.clients_key.is_empty() {
-            node.settings.get("aws_kms.clients_key")
-        } else {
-            Some(&node.clients_key)
-        }
-    });
-    let key = reported.map_or(DEFAULT_CLIENTS_KEY, String::as_str);
+    let reported = node.map(|node| &node.clients_key);
+    let key = reported
+        .filter(|key| !key.is_empty())
+        .map_or(DEFAULT_CLIENTS_KEY, String::as_str);
     key == name || (node.is_some_and(|node| node.ignores_case) && key.eq_ignore_ascii_case(name))
 }
 

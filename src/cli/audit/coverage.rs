@@ -91,9 +91,7 @@ fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
         // A local file has no server, and thus no history either.
         let is_from_server = !log.server.log_id.is_empty();
         if is_from_server {
-            // A batch is one request with several operations.
-            let note = "is starting, or runs an older release, which counts a batch as one use \
-                        and notices fewer gaps";
+            let note = "is starting, and notices fewer gaps";
             log.notes.push(note.to_owned());
         }
         return;

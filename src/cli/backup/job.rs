@@ -108,9 +108,7 @@ impl<'a> Job<'a> {
         let start = Instant::now();
         let source = match self.client.list_backup(self.unconfirmed_time.take()).await {
             Err(ClientError::NotClustered) => {
-                return Err(incomplete(
-                    "the server is not part of a cluster, or runs release 0.9.0 or older",
-                ));
+                return Err(incomplete("the server is not part of a cluster"));
             }
             Err(error) if error.status() == Some(403) => {
                 return Err(incomplete(&format!(

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keswick_base::text::printable::escape_for_display;
-use keswick_client::{Client, ClientError};
+use keswick_client::Client;
 use keswick_wire::cluster::{ClusterStatus, ErasureSummary, MemberStatus};
 
 use super::{json_text, rows};
@@ -26,17 +26,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Runs `kes cluster erase`, and returns the text to print. Fails unless all members have finished.
 pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Result<String, Failure> {
     let context = "failed to erase deleted keys: ";
-    let (member, first_status) = client.find_member().await.or_failure(context)?;
-    let summary = match member.erase_deleted_keys().await {
-        // The server has just responded as a member, so this error means that it lacks the route.
-        Err(ClientError::NotClustered) => {
-            let node = escape_for_display(&first_status.node);
-            return Err(Failure::Refused(format!(
-                "{context}{node} runs an older release"
-            )));
-        }
-        result => result.or_failure(context)?,
-    };
+    let (member, _) = client.find_member().await.or_failure(context)?;
+    let summary = member.erase_deleted_keys().await.or_failure(context)?;
     // The member has applied the request, so the request is at or before this index in the log. Any
     // member that has applied this index therefore knows of the request.
     let request_index = member.cluster_status().await.or_failure(context)?.applied;

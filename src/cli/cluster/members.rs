@@ -142,17 +142,9 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     // client's servers too, and its error would hide the error of a member.
     let (member, before) = client.find_member().await.or_failure(&context)?;
 
-    match with_progress("Replacing the member", member.replace_member(name)).await {
-        // The server has just responded as a member, so this error means that it lacks the route.
-        Err(ClientError::NotClustered) => {
-            return Err(Failure::Refused(format!(
-                "{context}{} runs an older release; use 'kes cluster remove' and 'kes cluster \
-                 join'",
-                before.node
-            )));
-        }
-        result => result.or_failure(&context)?,
-    }
+    with_progress("Replacing the member", member.replace_member(name))
+        .await
+        .or_failure(&context)?;
 
     let after = member.cluster_status().await.or_failure(&context)?;
     // If the node was no member before this command, an earlier `kes cluster remove` has also taken
@@ -238,23 +230,16 @@ pub(super) async fn remove(
 /// Warns if a removed member may not have learned of its removal. `member` is its status before the
 /// removal.
 fn warn_if_still_serving(member: &MemberStatus) {
-    /// Feature level of the first release whose nodes stop serving when they are removed.
-    const STOPS_FROM_LEVEL: u64 = 3;
-
-    let reason = if !member.reachable {
-        "it did not respond"
-    } else if member.level.is_none_or(|level| level < STOPS_FROM_LEVEL) {
-        "its release does not notice that"
-    } else {
+    if member.reachable {
         return;
-    };
+    }
 
     let name = quote(&member.name);
     print_labeled_error(
         "WARNING:",
         &format!(
-            "member {name} was removed, but {reason}. If it is running, stop it: it may still \
-             serve keys"
+            "member {name} was removed, but it did not respond. If it is running, stop it: it \
+             may still serve keys"
         ),
     );
 }

@@ -11,7 +11,6 @@ use std::time::Instant;
 use keswick_base::os::system;
 use keswick_base::stored_name::StoredName;
 use keswick_client::{Client, SavedSnapshot};
-use keswick_cluster::MergeConflict;
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_wire::cluster::{MergeSummary, SnapshotSummary, TruncatedKeyList};
@@ -268,10 +267,6 @@ pub(super) async fn merge(
     output.print(&text)?;
     for reason in &summary.reasons {
         print_labeled_error("WARNING:", reason);
-    }
-    // Older servers send no conflict reasons, because they detect only one kind of conflict.
-    if summary.reasons.is_empty() {
-        print_labeled_error("WARNING:", &MergeConflict::OtherKey.to_string());
     }
     Err(Failure::LeftOut)
 }

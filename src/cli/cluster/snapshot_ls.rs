@@ -203,7 +203,7 @@ async fn survey_servers(
     let results = connection.client.survey_all(/* with_files */ false).await;
     if results.iter().all(Result::is_err) {
         let error = match results.into_iter().find_map(Result::err) {
-            // A server without the route is not a cluster node, or runs an old release.
+            // A server without the route is not a cluster node.
             Some(ClientError::Api { status: 404, .. }) | None => ClientError::NotClustered,
             Some(error) => error,
         };
@@ -259,10 +259,7 @@ impl NodeFiles {
         let facts = match &report.cluster {
             None => return Self::unknown(name, "the node is still starting"),
             Some(facts) if facts.keys_with_backup.is_none() => {
-                return Self::unknown(
-                    name,
-                    "the member runs an older release, or has just started",
-                );
+                return Self::unknown(name, "the member has just started");
             }
             Some(facts) => facts,
         };

@@ -55,11 +55,7 @@ pub(super) async fn fetch(
 async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     let status = client.cluster_status().await?;
     if status.health == ClusterHealth::Healthy && !status.cluster_id.is_empty() {
-        return if is_about_to_raise_first_level(&status) {
-            Err(NotYet::Pending("it is enabling its features".to_owned()))
-        } else {
-            Ok(status)
-        };
+        return Ok(status);
     }
 
     let health = status.health.as_str();
@@ -79,20 +75,6 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     // A node that has not joined yet is a normal step of a start. The wait therefore shows
     // `progress`, and uses `state` only for the error after a timeout.
     Err(NotYet::Starting { progress, state })
-}
-
-/// Returns whether a new cluster, which starts at feature level 0, will raise its level in a
-/// moment. If something blocks the next level, waiting for it would be pointless.
-fn is_about_to_raise_first_level(status: &ClusterStatus) -> bool {
-    let next = &status.next_level;
-    if status.level != Some(0) || next.is_none() {
-        return false;
-    }
-
-    let waits_for_upgrades = !next.members.is_empty();
-    let waits_for_operator = next.held;
-    let waits_for_delay = next.seconds > 0;
-    !(waits_for_upgrades || waits_for_operator || waits_for_delay)
 }
 
 /// Formats the error that `--watch` shows when the status can't be fetched.
@@ -126,7 +108,7 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
 
     let health = match status.health {
         // A node whose data directory was deleted or moved also reports the health `DiskFull`.
-        ClusterHealth::DiskFull if status.is_directory_lost() => "directory lost",
+        ClusterHealth::DiskFull if status.directory_lost => "directory lost",
         _ => status.health.as_str(),
     };
 
@@ -174,7 +156,7 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             "Level",
             match status.level {
                 Some(level) => level_text(level, status),
-                None => "unknown: this node runs an older release".to_owned(),
+                None => "unknown".to_owned(),
             },
         ));
     }
@@ -290,7 +272,11 @@ fn level_text(level: u64, status: &ClusterStatus) -> String {
     let condition = match (next.members.as_slice(), next.held) {
         ([], true) => "for 'kes cluster upgrade'".to_owned(),
         ([], false) => format!("for {}", hours_and_minutes(next.seconds)),
-        (members, _) => format!("for release {} on {}", next.release, members.join(", ")),
+        (members, _) => format!(
+            "for {} to respond with release {} or newer",
+            members.join(", "),
+            next.release
+        ),
     };
     format!("{level}; {} waits {condition}", next.level)
 }
@@ -422,13 +408,13 @@ fn health_text<'a>(status: &ClusterStatus, member: &'a MemberStatus) -> &'a str 
         "unreachable"
     } else if member.rejects_leader {
         "rejects the leader"
-    } else if member.name == status.node && status.is_directory_lost() {
+    } else if member.name == status.node && status.directory_lost {
         "directory lost"
     } else if member.disk_full {
         "disk full"
     } else {
         match member.phase.as_str() {
-            // Members that run an older release don't report their phase.
+            // A member that is starting reports no phase.
             "" | "ready" => OK,
             phase => phase,
         }

@@ -208,7 +208,7 @@ async fn the_status_is_printed_as_a_table() {
   Keys       3
   Policies   2
   Identities 1
-  Level      unknown: this node runs an older release
+  Level      unknown
   Note       the rotation is unfinished; unless 'kes cluster root-key rotate' is still running, repeat it
 
   Member Role    Voter Address             Version Applied Lag Health
@@ -345,7 +345,7 @@ async fn the_status_shows_what_blocks_the_next_feature_level() {
         ("", "  Level      1\n"),
         (
             "\"members\":[\"a\",\"b\"],\"release\":\"1.2.0\"",
-            "  Level      1; 2 waits for release 1.2.0 on a, b\n",
+            "  Level      1; 2 waits for a, b to respond with release 1.2.0 or newer\n",
         ),
         ("\"seconds\":7201", "  Level      1; 2 waits for 2h1m\n"),
         ("\"seconds\":60", "  Level      1; 2 waits for 1m\n"),

@@ -53,12 +53,11 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
     let directory = steps.nodes.directory;
     let planned = read_planned_restore(directory)?;
 
-    // A new cluster has feature level 0, and raises it only a moment after it has a leader, so wait
-    // for that too. A cluster that is still `Restoring` after an interrupted run needs no wait.
+    // A cluster that is still `Restoring` after an interrupted run needs no wait.
     let reason_to_wait = |status: &ClusterStatus| {
         let is_ready = status.health == ClusterHealth::Restoring
-            || (status.has_quorum() && status.level != Some(0));
-        (!is_ready).then(|| "there is no quorum, or no feature level yet".to_owned())
+            || (status.has_quorum() && !status.cluster_id.is_empty());
+        (!is_ready).then(|| "there is no quorum, or no cluster ID yet".to_owned())
     };
     let RunningCluster { client, status, .. } = steps.await_cluster(reason_to_wait).await?;
 

@@ -15,9 +15,9 @@ use keswick_base::text::quoting::quote;
 use keswick_base::text::{decoding, user_input};
 use keswick_client::ClientError;
 use keswick_wire::audit_search::admin_of_policy;
+use keswick_wire::message_texts::is_policy_in_use;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::{WritePolicyRequest, parse_policy_request};
-use keswick_wire::released_texts::is_policy_in_use;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -102,19 +102,6 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     let policy = Policy::new(policy.allow.0, policy.deny.0);
     for rule in ineffective_rules(&policy) {
         print_labeled_error("WARNING:", &rule.to_string());
-    }
-
-    // Rules for key-value (KV) secrets stay inactive if they were written before the cluster was
-    // upgraded to support them.
-    if policy.has_secret_rules()
-        && let Some(stored_policy) = client
-            .get_policy(name)
-            .await
-            .or_report("whether the KV rules are active")
-        && stored_policy.kv_rules_inactive
-    {
-        let warning = "the KV rules grant nothing; repeat this command after 'kes cluster upgrade'";
-        print_labeled_error("WARNING:", warning);
     }
 
     let names = client

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use keswick_base::phase::Phase;
 use keswick_base::text::duration::display_seconds;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
@@ -203,16 +202,7 @@ pub(crate) fn all_phases(status: &StatusResponse) -> String {
     let phases = std::iter::once(phase(status))
         .chain(others)
         .collect::<Vec<_>>();
-    let text = escape_for_display(&phases.join(", ")).into_owned();
-
-    // A node whose data directory was deleted or moved can't write, and reports that with the phase
-    // of a full disk. Show the real cause.
-    match &status.cluster {
-        Some(node) if node.is_directory_lost() => {
-            text.replace(Phase::DiskFull.as_str(), "directory lost")
-        }
-        _ => text,
-    }
+    escape_for_display(&phases.join(", ")).into_owned()
 }
 
 /// Returns a server's phase (its readiness state). Falls back to the keystore status if the server

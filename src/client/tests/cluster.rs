@@ -102,7 +102,7 @@ async fn calls_are_sent_as_documented() {
     );
 
     assert_eq!(server.requests()[3].body, "{\"force\":true}\n");
-    assert_eq!(server.requests()[2].body, "");
+    assert_eq!(server.requests()[2].body, "{\"force\":false}\n");
     let join = &server.requests()[1];
     assert!(join.head.contains("content-type: application/json"));
     assert_eq!(

@@ -158,6 +158,7 @@ impl ClusterAdmin {
         let root_problem = self.availability.problem();
         let fault = self
             .directory_problem()
+            .or_else(|| self.upgrade_wait_reason())
             .or_else(|| self.problem())
             .or_else(|| self.availability.join_secret_problem());
 

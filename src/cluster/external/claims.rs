@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::error::{cluster_unavailable, propose_error};
 use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
-use crate::replica::{Replica, check_feature_level_for_name};
+use crate::replica::Replica;
 
 /// Exclusive lock on a key name in the external keystore. Only its holder may change the key.
 pub(crate) struct HeldClaim {
@@ -114,8 +114,6 @@ impl<R: Replica> Claims<R> {
         name: &str,
         claim_record: ClaimRecord,
     ) -> Result<Option<HeldClaim>, ProposeError> {
-        check_feature_level_for_name(&self.replica, name).await?;
-
         loop {
             let index_before_proposal = self.replica.applied_index();
             let claim = HeldClaim::begin(name)?;

@@ -53,6 +53,20 @@ fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
 }
 
+/// Returns the replica of a new, empty cluster.
+fn founded_replica(seals: &RecordSealer) -> SingleReplica {
+    let replica = SingleReplica::default();
+    let bootstrap_op = seals.bootstrap_op(/* keys_elsewhere */ false);
+    let level = supported();
+    for (id, op) in [
+        (1, bootstrap_op.expect("random bytes")),
+        (2, Op::RaiseLevel { level }),
+    ] {
+        replica.apply(id, op).expect("founded");
+    }
+    replica
+}
+
 fn value() -> SecretBytes {
     KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "amy")
         .expect("random bytes")
@@ -109,20 +123,12 @@ fn an_absent_key_is_not_found() {
 #[test]
 fn a_key_that_could_not_be_restored_is_not_deleted() {
     // `expected` has the hours for which the deleted key is kept, or a part of the refusal.
-    for (level, deleted_for, expected) in [
-        (0, RETENTION_HOURS, Err("feature level")),
-        (supported(), 0, Err("cluster.keep_deleted")),
-        (supported(), RETENTION_HOURS, Ok(RETENTION_HOURS)),
+    for (deleted_for, expected) in [
+        (0, Err("cluster.keep_deleted")),
+        (RETENTION_HOURS, Ok(RETENTION_HOURS)),
     ] {
         let seals = test_samples::record_sealer(&[1]);
-        let replica = SingleReplica::default();
-        let bootstrap_op = seals
-            .bootstrap_op(/* keys_elsewhere */ false)
-            .expect("random bytes");
-        replica.apply(1, bootstrap_op).expect("founded");
-        if level > 0 {
-            replica.apply(2, Op::RaiseLevel { level }).expect("raised");
-        }
+        let replica = founded_replica(&seals);
         let rules = KeyLifecycleSettings {
             deleted_for,
             ..RULES
@@ -189,11 +195,7 @@ struct ModelHarness {
 impl ModelHarness {
     fn new() -> Self {
         let seals = test_samples::record_sealer(&[1]);
-        let replica = SingleReplica::default();
-        let bootstrap_op = seals
-            .bootstrap_op(/* keys_elsewhere */ false)
-            .expect("random bytes");
-        replica.apply(1, bootstrap_op).expect("founded");
+        let replica = founded_replica(&seals);
         Self {
             store: RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES),
             model: Model::default(),
@@ -251,15 +253,9 @@ impl ModelHarness {
             }
             Step::Hour => {
                 let hour = store.raft.with_state(State::hours);
-                if store.raft.with_state(State::level) > 0 {
-                    self.propose(Op::PassHour { hour }).expect("an hour");
-                    expect_ready(store.run_due_tasks(&OwnChangeRecorder::default(), &|_: &str| {}))
-                        .expect("the due tasks ran");
-                }
-            }
-            Step::Raise => {
-                let level = supported();
-                self.propose(Op::RaiseLevel { level }).expect("raised");
+                self.propose(Op::PassHour { hour }).expect("an hour");
+                expect_ready(store.run_due_tasks(&OwnChangeRecorder::default(), &|_: &str| {}))
+                    .expect("the due tasks ran");
             }
             Step::Snapshot => {
                 let mut bytes = Vec::new();
@@ -281,9 +277,6 @@ impl ModelHarness {
                 let opened = self.replace_with_empty_cluster();
                 self.merge(opened.state());
             }
-            // Save nothing before the feature level is raised. Such a cluster doesn't remember its
-            // deletions, so `MergeSaved` would bring deleted keys back, unlike in the model.
-            Step::Save if store.raft.with_state(State::level) == 0 => {}
             Step::Save => self.saved = Some(store.raft.with_state(State::for_snapshot)),
             Step::MergeSaved => self.saved.iter().for_each(|saved| self.merge(saved)),
             Step::RotateRoot => self.rotate_root(),
@@ -294,7 +287,6 @@ impl ModelHarness {
                     Err(StoreError::NotFound) => StepResult::NotFound,
                     Err(StoreError::Exists) => StepResult::Exists,
                     Err(StoreError::Refused(_)) => StepResult::Refused,
-                    Err(StoreError::Unsupported { .. }) => StepResult::Unsupported,
                     Err(error) => panic!("{error}"),
                 };
             }
@@ -328,7 +320,7 @@ impl ModelHarness {
         })
     }
 
-    /// Continues with an empty cluster of the same feature level, and returns a snapshot file of
+    /// Continues with an empty cluster, and returns a snapshot file of
     /// the former cluster.
     fn replace_with_empty_cluster(&mut self) -> OpenedSnapshot {
         let seals = Arc::clone(&self.store.seals);
@@ -336,15 +328,7 @@ impl ModelHarness {
         let content = backup(&seals, &state);
         let opened =
             OpenedSnapshot::open(content.as_slice(), &State::default(), &seals).expect("a backup");
-        let replica = SingleReplica::default();
-        let bootstrap_op = seals
-            .bootstrap_op(/* keys_elsewhere */ false)
-            .expect("random bytes");
-        replica.apply(1, bootstrap_op).expect("founded");
-        if self.store.raft.with_state(State::level) > 0 {
-            let level = supported();
-            replica.apply(2, Op::RaiseLevel { level }).expect("raised");
-        }
+        let replica = founded_replica(&seals);
         self.store = RaftKeyStore::new(replica, seals).with_rules(RULES);
         // Drop the saved file. The new cluster doesn't know which keys the former one has deleted,
         // so `MergeSaved` would bring them back.
@@ -436,10 +420,9 @@ impl ModelHarness {
     }
 }
 
-/// Runs `steps` at the highest feature level, and checks the keystore against the model after each.
+/// Runs `steps`, and checks the keystore against the model after each.
 fn run_steps(steps: &[&[Step]]) -> ModelHarness {
     let mut harness = ModelHarness::new();
-    harness.run(&Step::Raise);
     steps.concat().iter().for_each(|step| harness.run(step));
     harness
 }

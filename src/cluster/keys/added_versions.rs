@@ -2,7 +2,6 @@
 //! key that has become part of the current key with the same name.
 
 use keswick_keystore::StoreError;
-use keswick_state_machine::level::REMOVED_KEY_RULES_LEVEL;
 use keswick_state_machine::{Op, RequestId, State, VersionStage};
 
 use crate::keys::keystore::RaftKeyStore;
@@ -58,7 +57,7 @@ impl<R: Replica> RaftKeyStore<R> {
         id: RequestId,
         number: u32,
     ) -> Result<(), StoreError> {
-        self.catch_up_to_level(REMOVED_KEY_RULES_LEVEL).await?;
+        self.catch_up().await?;
         let restore = |name, _| Op::RestoreAddedVersion {
             name,
             key: id,

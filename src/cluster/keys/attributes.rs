@@ -8,7 +8,6 @@ use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::AliasChange;
 use keswick_raft::{ProposeError, request_id};
-use keswick_state_machine::level::KEY_ATTRIBUTES_LEVEL;
 use keswick_state_machine::{KeyAttributes, KeyEdit, Op, Rejection, State};
 
 use crate::error::{cluster_unavailable, propose_error};
@@ -24,7 +23,7 @@ impl<R: Replica> RaftKeyStore<R> {
         value: &SecretBytes,
         edit: &KeyEdit,
     ) -> Result<(), StoreError> {
-        self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
+        self.catch_up().await?;
         self.check_new_attributes(name, edit)?;
         let create = |name, record| Ok(Op::CreateKey { name, record });
         self.create_sealed(name, value, create, Some(edit)).await
@@ -46,7 +45,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Applies `edit` to the attributes of the existing key `name`.
     pub(crate) async fn edit(&self, name: &str, edit: &KeyEdit) -> Result<(), StoreError> {
-        self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
+        self.catch_up().await?;
         if self
             .raft
             .with_state(|state| state.is_enlarged_by(name, edit))
@@ -66,7 +65,7 @@ impl<R: Replica> RaftKeyStore<R> {
         alias: &str,
         change: &AliasChange,
     ) -> Result<(), StoreError> {
-        self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
+        self.catch_up().await?;
 
         // `from` is the key that the alias must refer to now, and `to` is the name and ID of the
         // key that it refers to afterwards. `None` means that the alias doesn't exist.

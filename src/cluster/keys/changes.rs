@@ -1,59 +1,26 @@
-//! Proposes changes to keys, and checks beforehand that the cluster's feature level allows them.
-//!
-//! The *feature level* is a number in the replicated state that says which operations the cluster
-//! may use. It is raised only when all members run a release that can read those operations.
+//! Proposes changes to keys.
 
 use keswick_keystore::StoreError;
-use keswick_keystore::versions::unsupported;
 use keswick_raft::{ProposeError, request_id};
-use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
-use keswick_state_machine::{Level, MinimumRelease, Op, Rejection, RequestId, State};
+use keswick_state_machine::{Op, Rejection, RequestId, State};
 
-use crate::error::{CLUSTER_STORE, propose_error, unavailable};
+use crate::error::{propose_error, unavailable};
 use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
-/// Catches up with the leader, and checks that the cluster's feature level is at least `level`. If
-/// the cluster has just been created, first waits until it has set its level.
-pub(crate) async fn catch_up_to_level(
-    replica: &impl Replica,
-    level: Level,
-) -> Result<(), StoreError> {
-    replica.until_first_level().await.map_err(unavailable)?;
-    replica.read_barrier().await.map_err(unavailable)?;
-    replica.with_state(|state| require_level(state, level))
-}
-
-/// Checks that the cluster has at least the feature level `level`. Some members may be unable to
-/// read a change that needs a higher level than the cluster has.
-pub(crate) fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
-    if state.level() >= level {
-        return Ok(());
-    }
-
-    let required = MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
-    let reason = format!(
-        "this requires feature level {level}, and the cluster has level {}; update all members to \
-         {required}, then run 'kes cluster upgrade'",
-        state.level()
-    );
-    Err(unsupported(CLUSTER_STORE, reason))
-}
-
 impl<R: Replica> RaftKeyStore<R> {
-    /// Catches up with the leader, and checks that the cluster has at least the feature level
-    /// `level`.
+    /// Catches up with the leader.
     ///
     /// Call this before building a change from the state. The state machine could reject a change
     /// that is built from an outdated state, and the client would take that rejection as final.
-    pub(crate) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
-        catch_up_to_level(&self.raft, level).await
+    pub(crate) async fn catch_up(&self) -> Result<(), StoreError> {
+        self.raft.read_barrier().await.map_err(unavailable)
     }
 
     /// Returns the ID of the current key with the given name. Changes refer to this ID, so that
     /// they can't affect a later key with the same name.
     pub(crate) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
-        self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
+        self.catch_up().await?;
         let find_id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
         self.load_or_not_found(find_id).await
     }

@@ -7,15 +7,14 @@ use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::signing::SigningKeyVersion;
 use keswick_keystore::StoreError;
 use keswick_raft::{ClusterError, ProposeError, new_proposals, request_id};
-use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
 use keswick_state_machine::{
     KeyEdit, KeyKind, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId, Sealed,
-    SealedVersion, SettingChange, State,
+    SealedVersion, SettingChange,
 };
 
 use crate::error::{failed, propose_error, unavailable};
 use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use crate::replica::{Replica, check_feature_level_for_name};
+use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies
@@ -27,10 +26,6 @@ impl<R: Replica> RaftKeyStore<R> {
         create: impl Fn(String, KeyRecord) -> Result<Op, StoreError>,
         edit: Option<&KeyEdit>,
     ) -> Result<(), StoreError> {
-        check_feature_level_for_name(&self.raft, name)
-            .await
-            .map_err(propose_error)?;
-
         let request_id = request_id().map_err(propose_error)?;
         // The interval is in hours, and 0 means that the key is not rotated automatically.
         let rotate_every = if self.rules.rotate_every > 0 && is_rotated_by_default(name, value) {
@@ -84,8 +79,7 @@ impl<R: Replica> RaftKeyStore<R> {
         interval_hours: u32,
         edit: Option<&KeyEdit>,
     ) -> Result<Outcome, ProposeError> {
-        let has_schedule =
-            interval_hours > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
+        let has_schedule = interval_hours > 0;
         if !has_schedule && edit.is_none() {
             return self.raft.propose(request_id, op).await;
         }

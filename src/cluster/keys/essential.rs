@@ -20,7 +20,6 @@ use keswick_keystore::command::PurgePrecondition;
 use keswick_keystore::unavailable::no_quorum_for;
 use keswick_keystore::versions::UnconfirmedKey;
 use keswick_raft::{ProposeError, request_id};
-use keswick_state_machine::level::ESSENTIAL_KEYS_LEVEL;
 use keswick_state_machine::{
     ESSENTIAL_KEYS_MAX, EssentialChange, Op, Rejection, RequestId, State, UnconfirmedState,
 };
@@ -156,7 +155,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Checks that the cluster supports essential keys, and returns the ID of the key `name`.
     async fn key_to_mark(&self, name: &str) -> Result<RequestId, StoreError> {
-        self.catch_up_to_level(ESSENTIAL_KEYS_LEVEL).await?;
+        self.catch_up().await?;
         if self.raft.with_state(State::keys_elsewhere) {
             let reason = "only keys that the cluster stores itself can be essential; keys in an \
                           external keystore need no quorum";

@@ -2,12 +2,12 @@
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLUSTER_KEYS_MAX;
+use keswick_base::secret::SecretBytes;
 use keswick_crypto::signing::SigningKeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::{StoredVersion, VersionState, import_unsupported};
 use keswick_raft::{ProposeError, request_id};
-use keswick_state_machine::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
 use keswick_state_machine::{
     KeyEdit, KeyKind, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, Rejection, Sealed,
     State, VersionRecord, VersionStage,
@@ -16,8 +16,9 @@ use keswick_state_machine::{
 use crate::error::{CLUSTER_STORE, failed, propose_error};
 use crate::keys::keystore::RaftKeyStore;
 use crate::keys::memory::check_memory;
-use crate::keys::versions::seal_version;
+use crate::keys::versions::{open_version, seal_version};
 use crate::replica::Replica;
+use crate::root_key::seals::{RecordSealer, SealError};
 
 /// Checks that the cluster's condition allows an import of the key `name`. It doesn't while the
 /// keys are in an external keystore, or during a migration, a restore or a takeover.
@@ -39,6 +40,21 @@ pub(crate) fn check_may_import(state: &State, name: &str) -> Result<(), StoreErr
             Rejection::OtherPlace => import_unsupported(CLUSTER_STORE),
             rejection => propose_error(ProposeError::Rejected(rejection)),
         })
+}
+
+/// Returns the number and the value of each version of the removed keys with the name `name`.
+pub(crate) fn removed_versions(
+    state: &State,
+    seals: &RecordSealer,
+    name: &str,
+) -> Result<Vec<(u32, SecretBytes)>, SealError> {
+    let mut versions = Vec::new();
+    for mut removed in state.named_keys(name).removed {
+        for (number, sealed) in removed.key.material_mut() {
+            versions.push((number, open_version(seals, state, name, number, sealed)?));
+        }
+    }
+    Ok(versions)
 }
 
 /// Checks that the cluster would store a new key now, so that an import can find that out before it
@@ -79,12 +95,7 @@ impl<R: Replica> RaftKeyStore<R> {
             .ok()
             .map(|first| first.public_key.key_type);
 
-        let level = if signing_type.is_some() {
-            SIGNING_KEYS_LEVEL
-        } else {
-            IMPORTED_KEYS_LEVEL
-        };
-        self.catch_up_to_level(level).await?;
+        self.catch_up().await?;
         self.check_new_attributes(name, edit)?;
 
         // `create_sealed` encrypts the first version, and passes the key's record to this closure.

@@ -34,7 +34,6 @@ use keswick_keystore::{
     StoreFuture, VersionedStore,
 };
 use keswick_raft::{ClusterError, ProposeError, RaftHandle, request_id};
-use keswick_state_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use keswick_state_machine::{
     AliasTarget, KeyLocation, Op, Rejection, RequestId, SettingChange, State, VersionChange,
 };
@@ -150,9 +149,6 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Executes a key command by proposing the corresponding Raft log entries.
     async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
-        // A new cluster sets its feature level just after its start. Wait for that, so that the
-        // command isn't rejected for a level that is about to be raised.
-        self.raft.until_first_level().await.map_err(unavailable)?;
         check_memory_for_new_key(&self.raft, self, command).await?;
 
         let name = command.name().as_str();
@@ -269,14 +265,13 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Returns for how many hours a key that is removed during a migration out of the cluster can
-    /// be restored. Returns 0 if no such migration is in progress, or if the feature level is too
-    /// low.
+    /// be restored. Returns 0 if no such migration is in progress.
     pub(crate) fn retention_hours_during_migration(&self) -> u32 {
         let keeps_keys = |state: &State| {
             matches!(
                 state.key_location(),
                 KeyLocation::Migrating(migration) if !migration.into_cluster
-            ) && state.level() >= KEPT_AFTER_MIGRATION_LEVEL
+            )
         };
         if self.raft.with_state(keeps_keys) {
             self.configured_retention()
@@ -444,11 +439,7 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
     }
 
     fn retention_hours(&self) -> u32 {
-        if self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL {
-            self.configured_retention()
-        } else {
-            0
-        }
+        self.configured_retention()
     }
 
     fn list_deleted<'a>(

@@ -22,7 +22,6 @@ use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::StoreError;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
 use keswick_raft::MembersTime;
-use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
     KeyLocation, KeyUse, LastUse, Op, RECORDING_START, RemovedStage, RequestId, State, VersionStage,
 };
@@ -126,11 +125,9 @@ impl DueTasks {
 
         // A removed key can be made part of the current key of its name, so that its ciphertexts
         // decrypt again. The versions of such an added key can be removed and expire too.
-        if state.level() >= REMOVED_KEY_RULES_LEVEL {
-            for (name, key, number, version) in state.removed_versions_from("") {
-                if is_expired(version.stage) && state.added_version(name, key, number).is_some() {
-                    due.versions.push((name.to_owned(), key, number));
-                }
+        for (name, key, number, version) in state.removed_versions_from("") {
+            if is_expired(version.stage) && state.added_version(name, key, number).is_some() {
+                due.versions.push((name.to_owned(), key, number));
             }
         }
 
@@ -241,9 +238,10 @@ async fn run_clock<R: Replica>(
 }
 
 /// Returns whether the cluster clock has to run, because a rotation, a purge, or the erasure of
-/// deleted data from the disks may be due later. The clock pauses during a snapshot restore.
+/// deleted data from the disks may be due later. The clock pauses during a snapshot restore, and
+/// until the cluster serves clients.
 fn needs_clock(state: &State) -> bool {
-    state.level() >= KEY_VERSIONS_LEVEL
+    !keswick_raft::is_below_served_level(state)
         && state.restore_in_progress().is_none()
         && state.has_deadlines()
 }
@@ -306,11 +304,9 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Commits `uses`, and puts those back into `unreported` that can't be committed. Drops all of
-    /// them if the cluster stores no uses: at a low feature level, or with an external keystore.
+    /// them if the cluster stores no uses, because the keys are in an external keystore.
     async fn commit_uses(&self, mut uses: Vec<KeyUse>, unreported: &UnreportedKeyUses) {
-        let stores_uses = |state: &State| {
-            state.level() >= KEY_VERSIONS_LEVEL && state.key_location() != KeyLocation::Elsewhere
-        };
+        let stores_uses = |state: &State| state.key_location() != KeyLocation::Elsewhere;
         if uses.is_empty() || !self.raft.with_state(stores_uses) {
             return;
         }

@@ -7,7 +7,6 @@
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::PurgePrecondition;
-use keswick_state_machine::level::REMOVED_KEY_RULES_LEVEL;
 use keswick_state_machine::{Op, RequestId};
 
 use crate::error::{failed, unavailable};
@@ -64,7 +63,7 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<Vec<String>, StoreError> {
         let key = match added {
             Some(id) => {
-                self.catch_up_to_level(REMOVED_KEY_RULES_LEVEL).await?;
+                self.catch_up().await?;
                 id
             }
             None => self.current_key_id(name).await?,

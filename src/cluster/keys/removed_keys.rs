@@ -6,9 +6,6 @@
 //! A removed key can't be restored under its name while a current key has that name. It can be
 //! *added* to the current key instead. It then is a part of that key, which decrypts the
 //! ciphertexts of both.
-//!
-//! The *feature level* is a number in the replicated state that says which operations the cluster
-//! may use. It is raised only when all members run a release that can read those operations.
 
 use std::cmp::Reverse;
 
@@ -16,13 +13,10 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::{ENCODED_BYTES_MAX, KEY_REMOVED_MAX};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::StoreError;
 use keswick_keystore::command::{PurgePrecondition, RestoreMode};
 use keswick_keystore::versions::{DeletedPage, RemovedKeySummary, not_restorable};
-use keswick_keystore::{StoreError, VersionedStore};
 use keswick_raft::{ClusterError, ProposeError, request_id};
-use keswick_state_machine::level::{
-    KEY_VERSIONS_LEVEL, Level, MEMBER_RECORDS_LEVEL, REMOVED_KEY_RULES_LEVEL,
-};
 use keswick_state_machine::{
     ADDED_KEYS_MAX, Op, Rejection, RemovedStage, RequestId, SealedVersion, State,
 };
@@ -31,32 +25,18 @@ use crate::error::{failed, propose_error, unavailable};
 use crate::keys::added_versions::restorable_versions;
 use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
 use crate::keys::versions::{first_version, open_version, seal_version};
-use crate::replica::{Replica, check_feature_level_for_name};
+use crate::replica::Replica;
 use crate::root_key::seals::{RecordSealer, SealError};
 
-/// Feature level from which the cluster has the operation `CompleteDeletion`.
-const TWO_STEP_DELETION_LEVEL: Level = MEMBER_RECORDS_LEVEL;
-
 impl<R: Replica> RaftKeyStore<R> {
-    /// Deletes a key. The key stays restorable if the retention settings and the feature level
-    /// allow it.
+    /// Deletes a key. The key stays restorable if the retention settings allow it.
     ///
     /// Without a retention period, the deletion has two steps, because a member that doesn't know
     /// of it may still encrypt with the key. The key is first removed for 0 hours, and is purged
     /// once all members have applied that. If the second step fails, `super::maintenance` purges
     /// the key later.
     pub(crate) async fn delete_key(&self, name: &str) -> Result<(), StoreError> {
-        // This is the configured retention, or 0 if the feature level is too low to keep removed
-        // keys.
-        let hours = self.retention_hours();
-        if hours == 0 && self.raft.with_state(State::level) < TWO_STEP_DELETION_LEVEL {
-            return self
-                .remove(Op::DeleteKey {
-                    name: name.to_owned(),
-                })
-                .await;
-        }
-
+        let hours = self.configured_retention();
         self.remove(Op::RemoveKey {
             name: name.to_owned(),
             deleted_at: Timestamp::now(),
@@ -89,29 +69,13 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention
     /// period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
-        self.raft.read_barrier().await.map_err(unavailable)?;
-        let has_space = self
-            .load_or_not_found(|state: &State| match state.key(name) {
-                Some(_) => Ok(Some(state.can_keep_removed(name))),
-                // `load_or_not_found` turns this into `NotFound`.
-                None => Ok(None),
-            })
-            .await?;
+        self.current_key_id(name).await?;
 
-        // Check the setting and the feature level separately, so that the error names the cause.
         let hours = self.configured_retention();
-        let level = self.raft.with_state(State::level);
         if hours == 0 {
             return Err(not_restorable(
                 "`cluster.keep_deleted` is 0s, so removed keys are not kept",
             ));
-        }
-        if level < KEY_VERSIONS_LEVEL {
-            let reason = format!(
-                "the cluster has feature level {level}, and removed keys are kept from level \
-                 {KEY_VERSIONS_LEVEL} on; update all members, then run 'kes cluster upgrade'"
-            );
-            return Err(not_restorable(&reason));
         }
 
         let no_space_error = || {
@@ -121,26 +85,11 @@ impl<R: Replica> RaftKeyStore<R> {
             ))
         };
 
-        let name = name.to_owned();
-        let deleted_at = Timestamp::now();
-        let op = if level >= REMOVED_KEY_RULES_LEVEL {
-            // The state machine rejects this operation if it has no space to keep the key.
-            Op::RemoveKeyRestorably {
-                name,
-                deleted_at,
-                hours,
-            }
-        } else if has_space {
-            // Older members only know this operation, which deletes the key for good if there is no
-            // space. `has_space` may be outdated by now, but `can_keep_removed` leaves a reserve
-            // for concurrent removals.
-            Op::RemoveKey {
-                name,
-                deleted_at,
-                hours,
-            }
-        } else {
-            return Err(no_space_error());
+        // The state machine rejects this operation if it has no space to keep the key.
+        let op = Op::RemoveKeyRestorably {
+            name: name.to_owned(),
+            deleted_at: Timestamp::now(),
+            hours,
         };
 
         // The state machine rejects the operation if the keys are in an external keystore, or are
@@ -207,14 +156,11 @@ impl<R: Replica> RaftKeyStore<R> {
 
         let name = name.to_owned();
         match *mode {
-            RestoreMode::Disabled
-                if self.raft.with_state(State::level) >= REMOVED_KEY_RULES_LEVEL =>
-            {
+            RestoreMode::Disabled => {
                 self.propose_change(Op::RestoreKeyDisabled { name, key: id })
                     .await?;
             }
-            // At a lower level, the cluster has no operation that restores a key as disabled.
-            RestoreMode::OriginalName | RestoreMode::Disabled => {
+            RestoreMode::OriginalName => {
                 self.propose_change(Op::RestoreKey { name, key: id })
                     .await?;
             }
@@ -305,7 +251,7 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to
     /// date.
     async fn check_removed_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
-        self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
+        self.catch_up().await?;
         let find_record = |state: &State| Ok(state.removed_record(name, id).map(drop));
         self.load_or_not_found(find_record).await
     }
@@ -318,10 +264,6 @@ impl<R: Replica> RaftKeyStore<R> {
         id: RequestId,
         to: &str,
     ) -> Result<(), StoreError> {
-        check_feature_level_for_name(&self.raft, to)
-            .await
-            .map_err(propose_error)?;
-
         for _ in 0..SEAL_ATTEMPTS_MAX {
             let op = self
                 .raft
@@ -433,9 +375,7 @@ fn move_op(
 
     let name = name.to_owned();
     let to = to.to_owned();
-    // `RestoreKeyGroupAs` also moves the added keys, but lower feature levels lack it. There, the
-    // state machine rejects `RestoreKeyAs` for a key that has added keys.
-    if sealed_added_keys.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
+    if sealed_added_keys.is_empty() {
         return Ok(Op::RestoreKeyAs {
             name,
             key,

@@ -16,14 +16,12 @@ use keswick_crypto::signing::SigningKeyType;
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::too_many_versions;
 use keswick_raft::{ProposeError, request_id};
-use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
 use keswick_state_machine::{
     Op, Outcome, Rejection, RequestId, State, VersionRecord, VersionStage,
 };
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{CLUSTER_STORE, failed, propose_error};
-use crate::keys::changes::require_level;
 use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
 use crate::keys::memory::check_memory;
 use crate::keys::signing::new_version;
@@ -143,7 +141,6 @@ impl<R: Replica> RaftKeyStore<R> {
             material.adapt_to(next.signing_type, value).await?;
 
             let sealed = self.raft.with_state(|state| {
-                require_level(state, KEY_VERSIONS_LEVEL)?;
                 seal_version(&self.seals, state, name, number, &material.value).map_err(failed)
             });
             let op = Op::AddVersion {

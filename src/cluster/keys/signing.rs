@@ -4,7 +4,6 @@ use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_keystore::{Freshness, StoreError, signing};
-use keswick_state_machine::level::SIGNING_KEYS_LEVEL;
 use keswick_state_machine::{KeyEdit, KeyRecord, Op};
 
 use crate::error::failed;
@@ -20,7 +19,7 @@ impl<R: Replica> RaftKeyStore<R> {
         creator: &str,
         edit: &KeyEdit,
     ) -> Result<(), StoreError> {
-        self.catch_up_to_level(SIGNING_KEYS_LEVEL).await?;
+        self.catch_up().await?;
 
         // Some clients repeat the creation at every start. Don't generate a key for them.
         if self

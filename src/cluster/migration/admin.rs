@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use keswick_keystore::{KeyStore as _, StoreError};
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
-use keswick_state_machine::level::KEPT_AFTER_MIGRATION_LEVEL;
 use keswick_state_machine::{
     KeyLocation, Migration, MigrationStep, Op, Rejection, RequestId, State,
 };
@@ -64,9 +63,8 @@ pub enum MigrationError {
     /// The cluster would have no restorable copies of the keys after a cut-over to the external
     /// keystore.
     #[error(
-        "the cluster cannot keep its keys for 30 days after the cut-over: that needs feature level \
-         {KEPT_AFTER_MIGRATION_LEVEL}, and space for as many removed keys. Run 'kes cluster \
-         upgrade'. Otherwise save a snapshot, and then purge removed keys or use --force"
+        "the cluster cannot keep its keys for 30 days after the cut-over: it lacks the space \
+         for as many removed keys. Save a snapshot, and then purge removed keys or use --force"
     )]
     KeysNotKept,
     /// A policy of the external keystore could hide keys from the migration.

@@ -9,7 +9,6 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::BATCH_PROPOSALS_MAX;
 use keswick_keystore::StoreError;
 use keswick_raft::{ProposeError, new_proposals, request_id};
-use keswick_state_machine::level::KEPT_AFTER_MIGRATION_LEVEL;
 use keswick_state_machine::{
     ClaimRecord, KEPT_AFTER_MIGRATION_HOURS, Op, PendingKeyChange, Proposal, RequestId, State,
 };
@@ -46,7 +45,7 @@ pub(super) async fn remove_copies(
         let holder = before.claim_record(name).map(|claim| claim.holder);
         proposals.extend(removal_proposals(name, holder).map_err(propose_error)?);
     }
-    if !proposals.is_empty() && before.level() >= KEPT_AFTER_MIGRATION_LEVEL {
+    if !proposals.is_empty() {
         replica
             .propose_batch_with_ids(proposals)
             .await

@@ -3,8 +3,7 @@
 use keswick_base::identity::Identity;
 use keswick_raft::{ClusterError, ProposeError};
 use keswick_state_machine::Rejection;
-use keswick_state_machine::level::NAMED_ADMINS_LEVEL;
-use keswick_wire::released_texts::POLICY_IN_USE;
+use keswick_wire::message_texts::POLICY_IN_USE;
 
 use super::AssignedIdentities;
 
@@ -54,12 +53,6 @@ pub enum PolicyChangeError {
          name, or run 'kes access revoke' first"
     )]
     AdminConflict,
-    /// The feature level of the cluster is too low for named admins.
-    #[error(
-        "named admins require feature level {NAMED_ADMINS_LEVEL}; update all members, then run \
-         'kes cluster upgrade'"
-    )]
-    LevelTooLow,
     /// The policy is still assigned, and the request was to delete it only if unused.
     #[error("policy '{policy}' {} {assignees}", POLICY_IN_USE)]
     InUse {

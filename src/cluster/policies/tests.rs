@@ -4,6 +4,7 @@ mod follower;
 
 use keswick_access::authz::replicated::ReplicatedUpdate;
 use keswick_crypto::at_rest::ClusterId;
+use keswick_state_machine::State;
 use keswick_state_machine::{Command, Outcome, PolicyChanges, Proposal, RootKeyInfo};
 
 use super::updates::update_since;

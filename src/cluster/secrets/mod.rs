@@ -26,14 +26,12 @@ use keswick_base::stored_name::StoredName;
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::unsupported;
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
-use keswick_state_machine::level::SECRETS_LEVEL;
 use keswick_state_machine::{Rejection, State};
 use keswick_wire::transit::kv::CAS_MISMATCH;
 
 pub(crate) use self::read::status_of;
 pub use self::write::SecretVersionChange;
 use crate::error::{CLUSTER_STORE, awaits_merge, failed, propose_error, unavailable};
-use crate::keys::changes::require_level;
 use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 use crate::root_key::seals::SealError;
@@ -118,9 +116,6 @@ impl<R: Replica> SecretStore<R> {
         &self,
         read: impl FnOnce(&State) -> Result<T, SecretError>,
     ) -> Result<T, SecretError> {
-        // Secrets need a feature level, which a new cluster sets just after its start. Wait for
-        // that.
-        self.0.raft.until_first_level().await?;
         self.0.raft.read_barrier().await?;
         self.with_state(read)
     }
@@ -141,7 +136,6 @@ impl<R: Replica> SecretStore<R> {
                 return Err(SecretError::unsupported());
             }
 
-            require_level(state, SECRETS_LEVEL)?;
             read(state)
         })
     }

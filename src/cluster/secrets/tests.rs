@@ -107,7 +107,7 @@ impl Store {
     fn new() -> Self {
         let (key_count, key_bytes) = (1, 8);
         let mut state = test_samples::cluster(&seals(), key_count, key_bytes);
-        let level = SECRETS_LEVEL;
+        let level = keswick_state_machine::level::supported();
         test_samples::apply(&mut state, RequestId::MAX, Op::RaiseLevel { level });
         Self::with(state)
     }

@@ -27,7 +27,7 @@ use keswick_crypto::at_rest::RootKeyId;
 use keswick_raft::{
     ClusterError, MemberObjection, ProposeError, RaftHandle, new_proposals, request_id,
 };
-use keswick_state_machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
+use keswick_state_machine::{Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
 use keswick_storage::DbError;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
@@ -77,18 +77,6 @@ pub enum RestoreError {
         "this cluster stores its keys in an external keystore; use 'kes migrate' to copy keys there"
     )]
     NoKeysHere,
-    /// The snapshot contains keys that the cluster's feature level doesn't support.
-    #[error(
-        "the snapshot contains keys from Vault, or with versions, removals, attributes or dots in \
-         their names, which require feature level {required}, and the cluster has level {level}; \
-         update all members, run 'kes cluster upgrade', and try again"
-    )]
-    LevelTooLow {
-        /// Feature level of the cluster.
-        level: Level,
-        /// Feature level that the snapshot needs.
-        required: Level,
-    },
     /// Some members lack a root key of the snapshot. They could neither serve keys nor start after
     /// the restore.
     #[error(
@@ -250,7 +238,6 @@ impl RestoreCoordinator {
         if counts.keys > 0 && self.raft.local().with_state(State::keys_elsewhere) {
             return Err(RestoreError::KeysElsewhere(counts.keys));
         }
-        self.check_level(backup.state())?;
         self.raft.recovery().check_objections().await?;
         self.check_root_keys(backup.state()).await?;
 
@@ -310,7 +297,6 @@ impl RestoreCoordinator {
             Err(ClusterError::NotMember) => return Err(RestoreError::NoCluster),
             barrier => barrier?,
         };
-        self.raft.levels().until_first_level().await?;
 
         self.raft.local().with_state(|state| {
             if state.cluster_id().is_none() {
@@ -328,11 +314,11 @@ impl RestoreCoordinator {
     }
 
     /// Checks that no member reports that it lacks a root key of the snapshot. A member passes if
-    /// it doesn't respond, or if its list of keys is empty, as it is with older releases.
+    /// it doesn't respond.
     async fn check_root_keys(&self, backup: &State) -> Result<(), RestoreError> {
         let members = self.raft.root_keys().root_keys_of_members().await;
         for key_id in backup.roots().iter().map(|root| RootKeyId(root.key_id)) {
-            let lacks = |loaded: &Vec<RootKeyId>| !loaded.is_empty() && !loaded.contains(&key_id);
+            let lacks = |loaded: &Vec<RootKeyId>| !loaded.contains(&key_id);
             let nodes: Vec<_> = members
                 .iter()
                 .filter(|member| member.loaded.as_ref().is_some_and(lacks))
@@ -344,17 +330,6 @@ impl RestoreCoordinator {
         }
 
         Ok(())
-    }
-
-    /// Checks that the cluster's feature level supports everything in the snapshot.
-    fn check_level(&self, backup: &State) -> Result<(), RestoreError> {
-        let level = self.raft.local().with_state(State::level);
-        let required = backup.level_of_keys();
-        if level < required {
-            Err(RestoreError::LevelTooLow { level, required })
-        } else {
-            Ok(())
-        }
     }
 
     /// Commits idempotent `proposals`, retrying across leader changes for up to

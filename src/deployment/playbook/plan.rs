@@ -23,7 +23,6 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
-use keswick_state_machine::MinimumRelease;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +42,9 @@ use crate::environment_file::SERVER_CERTIFICATES;
 
 /// Folder for the files that `kes_keep` has replaced.
 const REPLACED_FOLDER: &str = "replaced";
+
+/// The oldest release whose nodes can run beside those of this release.
+const PREVIOUS_RELEASE: &str = "0.10.0";
 
 /// What a playbook sends on standard input.
 #[derive(Deserialize)]
@@ -79,8 +81,8 @@ pub struct Plan {
     hosts: BTreeMap<String, HostPlan>,
     /// Notes and warnings for the operator.
     notes: Vec<String>,
-    /// The oldest release that opens the cluster's data, or `0` if no minimum is known.
-    oldest_release: String,
+    /// The oldest release that the playbook may install.
+    oldest_release: &'static str,
 }
 
 /// What the playbook has to do on one host.
@@ -135,6 +137,9 @@ fn decide(
     let status_or_reason = cluster.map(|cluster| cluster.status);
     check_members(nodes, &mut hosts, &status_or_reason)?;
     check_package(&hosts, request)?;
+    if let (Job::Upgrade, Ok(status)) = (request.job, &status_or_reason) {
+        check_rolling_upgrade(status)?;
+    }
     if let Job::Rotation(stage) = request.job {
         let status = check_all_healthy(&hosts, &status_or_reason)?;
         let has_new_key = !request.new_root_key.as_os_str().is_empty();
@@ -155,7 +160,7 @@ fn decide(
         write_directory(nodes.directory, &mut hosts, &replaced)?;
     }
     sort_in_order_of_change(&mut hosts, status);
-    Ok(Plan::new(&hosts, request.job, status, notes))
+    Ok(Plan::new(&hosts, request.job, notes))
 }
 
 /// Resolves the conflicts, and checks that the resulting files can be deployed. Returns the files
@@ -315,6 +320,30 @@ fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Deployment
     Ok(())
 }
 
+/// Checks that the members can be upgraded one at a time.
+fn check_rolling_upgrade(status: &ClusterStatus) -> Result<(), DeploymentError> {
+    let numbers = |version: &str| -> Vec<u64> {
+        let parts = version.split(['.', '-', '+']);
+        parts.map_while(|part| part.parse().ok()).collect()
+    };
+    let too_old = status
+        .members
+        .iter()
+        .filter(|member| member.reachable && numbers(&member.version) < numbers(PREVIOUS_RELEASE))
+        .map(|member| member.name.as_str())
+        .collect::<Vec<_>>();
+    if too_old.is_empty() {
+        return Ok(());
+    }
+
+    Err(refused(&format!(
+        "these members run a release before {PREVIOUS_RELEASE}, and cannot be upgraded one at a \
+         time: {}. Save a snapshot with the old 'kes', stop all nodes, install the package, and \
+         start them; see 'From an older release' in operate/upgrades.md",
+        too_old.join(", ")
+    )))
+}
+
 /// Checks the conditions for a root key rotation: all hosts are healthy members, and only their
 /// root key files may change. Returns the status of the cluster.
 fn check_all_healthy<'a>(
@@ -382,17 +411,9 @@ fn write_directory(
 
 impl Plan {
     /// Returns the plan that changes the `hosts` in the given order.
-    fn new(
-        hosts: &[Host<'_>],
-        job: Job,
-        status: Option<&ClusterStatus>,
-        notes: Vec<String>,
-    ) -> Self {
-        // The cluster's feature level determines which releases can open its data.
-        let level = status.and_then(|status| status.level?.try_into().ok());
-        let required = level.and_then(MinimumRelease::of);
+    fn new(hosts: &[Host<'_>], job: Job, notes: Vec<String>) -> Self {
         Self {
-            oldest_release: required.map_or_else(|| "0".to_owned(), |required| required.release),
+            oldest_release: PREVIOUS_RELEASE,
             order: hosts.iter().map(|host| host.name.clone()).collect(),
             hosts: hosts
                 .iter()

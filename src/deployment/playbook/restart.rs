@@ -12,8 +12,9 @@ use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use keswick_wire::diagnosis::NodeReport;
 
 /// The phases in which a node serves no key, not even from its cache.
-const PHASES_WITHOUT_SERVICE: [Phase; 7] = [
+const PHASES_WITHOUT_SERVICE: [Phase; 8] = [
     Phase::Starting,
+    Phase::Upgrading,
     Phase::Sealed,
     Phase::Stale,
     Phase::Removed,
@@ -225,38 +226,23 @@ mod tests {
         // `is_idle` is the expected result of `serves_nothing`. A node omits a key that has enough
         // shares from its report. So it counts as holding shares unless it reports zero shares for
         // each of its `split_keys`.
-        //
-        // Older releases report the shares only in the text `details`.
-        for (phase, details, split_keys, is_idle) in [
-            (Phase::Starting, "", 0, true),
-            (Phase::Starting, "", 1, false),
-            (Phase::NoQuorum, "", 0, false),
-            (Phase::DecryptOnly, "", 0, false),
-            (Phase::StoreUnreachable, "", 0, false),
-            (Phase::Sealed, "server is starting", 0, true),
-            (Phase::Sealed, "root key a has 0 of 2 key shares", 1, true),
-            (Phase::Sealed, "root key a has 0 of 2 key shares", 2, false),
-            (Phase::Sealed, "root key a has 1 of 2 key shares", 0, false),
+        for (phase, entered_shares, split_keys, is_idle) in [
+            (Phase::Starting, None, 0, true),
+            (Phase::Starting, None, 1, false),
+            (Phase::NoQuorum, None, 0, false),
+            (Phase::DecryptOnly, None, 0, false),
+            (Phase::StoreUnreachable, None, 0, false),
+            (Phase::Sealed, None, 0, true),
+            (Phase::Sealed, Some(0), 1, true),
+            (Phase::Sealed, Some(0), 2, false),
+            (Phase::Sealed, Some(1), 1, false),
         ] {
             let report = NodeReport {
-                not_ready: [(phase.as_str().to_owned(), details.to_owned())].into(),
+                not_ready: [(phase.as_str().to_owned(), String::new())].into(),
+                entered_key_shares: entered_shares.map(|count| vec![count]),
                 ..NodeReport::default()
             };
-            assert_eq!(
-                serves_nothing(&report, split_keys),
-                is_idle,
-                "{phase:?} {details}"
-            );
-        }
-
-        // Newer releases report a count for each key. Each of these reports lists one key.
-        for (entered_shares, split_keys, is_idle) in [(0, 1, true), (0, 2, false), (1, 1, false)] {
-            let report = NodeReport {
-                not_ready: [(Phase::Sealed.as_str().to_owned(), String::new())].into(),
-                entered_key_shares: Some(vec![entered_shares]),
-                ..NodeReport::default()
-            };
-            assert_eq!(serves_nothing(&report, split_keys), is_idle);
+            assert_eq!(serves_nothing(&report, split_keys), is_idle, "{report:?}");
         }
     }
 }

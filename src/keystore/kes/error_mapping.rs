@@ -11,7 +11,7 @@ use keswick_wire::error::{
     DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message,
     is_about_certificate,
 };
-use keswick_wire::released_texts::strip_unknown_result;
+use keswick_wire::message_texts::strip_unknown_result;
 
 use super::STORE;
 use super::endpoints::unready_phase;

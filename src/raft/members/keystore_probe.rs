@@ -31,7 +31,7 @@ pub enum KeystoreProbeResult {
     Same,
     /// The node uses a different keystore.
     Other,
-    /// The node can't tell, because it runs an older release or there is nothing to compare.
+    /// The node can't tell, because there is nothing to compare.
     Unknown,
     /// The node doesn't respond, or has not opened its keystore yet.
     Away,

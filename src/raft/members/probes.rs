@@ -274,7 +274,7 @@ impl Members {
         }
     }
 
-    /// Probes one member. Returns `None` if it doesn't respond in time, or runs an older release.
+    /// Probes one member. Returns `None` if it doesn't respond in time.
     async fn probe_member(
         &self,
         member: &MemberView,

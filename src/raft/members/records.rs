@@ -1,4 +1,4 @@
-//! Keeps the replicated records of the members up to date, from feature level 4 on.
+//! Keeps the replicated records of the members up to date.
 //!
 //! `cluster.stale_reads` is the time for which a member keeps serving keys after it has lost
 //! contact with a quorum. The leader writes each member's value to the log, and no member serves
@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::name::is_valid_name;
-use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_state_machine::{MemberRecord, Op, Outcome, SiteChange, State};
+use keswick_state_machine::{MemberRecord, Op, Outcome, SiteChange};
 use keswick_storage::{Member, NodeId};
 use tokio::time::Instant;
 
@@ -161,8 +160,7 @@ impl MemberRecorder {
         former_members
     }
 
-    /// Writes the first record of a member that has just joined. An older release reports no
-    /// `settings`.
+    /// Writes the first record of a member that has just joined.
     pub(crate) async fn record_new_member(
         &self,
         node: NodeId,
@@ -228,14 +226,10 @@ impl MemberRecorder {
     }
 
     /// Appends `ops` to this leader's log. They are never forwarded or retried, because they may be
-    /// outdated by then. Does nothing if the feature level has no records yet, or a majority lacks
-    /// the disk space. Failures are not returned, because the next periodic update builds the
-    /// operations again.
+    /// outdated by then. Does nothing if a majority lacks the disk space. Failures are not
+    /// returned, because the next periodic update builds the operations again.
     async fn write(&self, ops: Vec<Op>) {
-        if ops.is_empty()
-            || self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL
-            || !self.members.has_quorum_with_space()
-        {
+        if ops.is_empty() || !self.members.has_quorum_with_space() {
             return;
         }
         let Ok(proposals) = new_proposals(ops) else {

@@ -1,8 +1,8 @@
 //! Collects facts about this node and the other members for a diagnosis. Needs no leader and no
 //! quorum.
 //!
-//! A member has two ways to describe itself: a detailed *report*, which older releases lack, and a
-//! short *status*, which all releases provide.
+//! A member has two ways to describe itself: a detailed *report*, and a short *status*, which it
+//! provides even while it starts.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -50,8 +50,8 @@ impl Members {
         timeout: Duration,
     ) -> SurveyedMember {
         let peers = &self.dialer;
-        // Query the status at the same time. Older releases provide a status but no report, and the
-        // query opens a new connection, which yields the exact cause of a failure.
+        // Query the status at the same time. A starting node provides a status but no report, and
+        // the query opens a new connection, which yields the exact cause of a failure.
         let attempts = 1;
         let status_query = pin!(MemberResponse::query(peers, member, attempts, timeout));
         let report_query = peers.report(member.id, &member.member, scope, timeout);

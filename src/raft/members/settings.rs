@@ -42,7 +42,7 @@ pub(crate) struct MemberSettings {
 /// What a member reported when it last responded.
 #[derive(Clone, Copy)]
 pub(crate) struct LastReport {
-    /// The member's settings, or `None` if it runs an older release.
+    /// The member's settings, or `None` if it has reported none.
     pub(crate) settings: Option<MemberSettings>,
     /// Index of the last log entry that the member had applied.
     pub(crate) applied: Option<u64>,

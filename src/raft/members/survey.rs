@@ -12,7 +12,6 @@ use futures_util::future::join_all;
 use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
-use keswick_wire::released_texts::OTHER_DATA_DIRECTORY;
 
 use crate::error::ClusterError;
 use crate::limits::DESCRIBE_TIMEOUT;
@@ -121,8 +120,9 @@ fn other_node_reason(address: &str) -> Absence {
     let host = split_address(address).map_or(address, |(host, _)| host);
     match Resolver::system().error_of(host) {
         Some(error) => AbsenceCause::Lookup.with_text(error.to_string()),
-        None => AbsenceCause::OtherDataDirectory
-            .with_text(format!("the node at {address} {OTHER_DATA_DIRECTORY}")),
+        None => AbsenceCause::OtherDataDirectory.with_text(format!(
+            "the node at {address} has another data directory than this member"
+        )),
     }
 }
 

@@ -155,14 +155,13 @@ impl Membership {
     }
 
     /// Checks that a node has all of the cluster's root keys. A voter that lacks one would count
-    /// towards the majority, but couldn't decrypt records. An empty `node_keys` list is accepted,
-    /// because older releases don't report their keys. The error names the newest missing key.
+    /// towards the majority, but couldn't decrypt records. The error names the newest missing key.
     pub(super) fn check_root_keys(
         &self,
         name: &str,
         node_keys: &[RootKeyId],
     ) -> Result<(), MembershipError> {
-        let is_missing = |id: &RootKeyId| !node_keys.is_empty() && !node_keys.contains(id);
+        let is_missing = |id: &RootKeyId| !node_keys.contains(id);
         let missing = self.local.with_state(|state| {
             state
                 .roots()
@@ -190,10 +189,7 @@ impl Membership {
 
         let required =
             MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
-        let version = match description.version.as_str() {
-            "" => "an older release",
-            version => version,
-        };
+        let version = &description.version;
         Err(MembershipError::Conflict(format!(
             "'{}' runs {version}, but the cluster has feature level {level}; update the node to \
              {required} first",

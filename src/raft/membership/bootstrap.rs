@@ -120,11 +120,6 @@ impl Bootstrapper {
         tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped)
             .await
             .map_err(|_| ClusterError::TimedOut)?;
-
-        // Raise the cluster's feature level now, because the snapshot file that the operator
-        // restores next may need newer data formats.
-        self.levels.tracker.record_bootstrap();
-        self.levels.raise_level_if_due().await;
         Ok(())
     }
 }
@@ -387,7 +382,7 @@ fn initial_members(
 }
 
 /// Looks for an initial member that lacks the root key that this node would bootstrap the cluster
-/// with. Members that list no root keys are skipped, because older releases don't report them.
+/// with.
 fn find_root_key_mismatch(
     own_id: NodeId,
     responses: &[FounderResponse],
@@ -398,9 +393,7 @@ fn find_root_key_mismatch(
     let own = responses.clone().find(|response| response.id == own_id)?;
     let key = *own.root_keys.first()?;
 
-    let lacks_key = |response: &&NodeDescription| {
-        !response.root_keys.is_empty() && !response.root_keys.contains(&key)
-    };
+    let lacks_key = |response: &&NodeDescription| !response.root_keys.contains(&key);
     let other = responses.clone().find(lacks_key)?;
     Some(BootstrapWaitReason::OtherRootKey {
         node: other.member.name.clone(),
@@ -523,7 +516,6 @@ mod tests {
         });
         assert_eq!(step(&[2]), other);
         assert!(matches!(step(&[2, 1]), Step::Bootstrap(_)));
-        assert!(matches!(step(&[]), Step::Bootstrap(_)), "an older release");
     }
 
     #[test]

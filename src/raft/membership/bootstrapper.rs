@@ -1,24 +1,25 @@
 //! Takes a node from an empty data directory to a member of a cluster that has an ID.
 //!
 //! That takes two steps. First the node becomes a Raft member, either as one of the initial members
-//! or by being added (`super::bootstrap`). In a new cluster, the first leader then commits the
-//! operation that gives the cluster its ID.
+//! or by being added (`super::bootstrap`). In a new cluster, the first leader then commits one
+//! log entry that gives the cluster its ID and its feature level.
 
 use std::sync::Arc;
 
 use keswick_base::tasks::published::Published;
 use keswick_crypto::random::RandomError;
-use keswick_state_machine::{Op, Rejection};
+use keswick_state_machine::{Op, Outcome, State};
 
 use crate::election::Elections;
-use crate::error::ProposeError;
+use crate::error::{ClusterError, ProposeError};
 use crate::levels::FeatureLevels;
-use crate::limits::VIEW_INTERVAL;
+use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::membership::bootstrap::until_member;
 use crate::membership::bootstrap::wait_reason::BootstrapWaitReason;
 use crate::peers::{NodeRef, PeerClient};
-use crate::requests::propose::Writes;
+use crate::requests::propose::{Writes, new_proposals};
+use crate::requests::reads::Reads;
 use crate::requests::retry::until_view_changes;
 use crate::root_keys::RootKeys;
 
@@ -60,10 +61,7 @@ pub(crate) async fn join_or_bootstrap_cluster(
 
     loop {
         if let Some(id) = bootstrapper.local.with_state(|state| state.cluster_id()) {
-            // This process has founded the cluster, so the feature level can be raised without the
-            // delay that lets an operator roll back an upgrade.
             if was_empty && bootstrapper.local.storage.is_initial_member() {
-                bootstrapper.levels.tracker.record_bootstrap();
                 tracing::info!(
                     "the id of the new cluster is {id}; set `cluster.id` to it on all nodes with \
                      'kes cluster save-id', so that they do not form a new, empty cluster if \
@@ -71,7 +69,6 @@ pub(crate) async fn join_or_bootstrap_cluster(
                 );
             }
 
-            bootstrapper.levels.tracker.record_cluster_known();
             if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
                 // Only warn: restoring a snapshot file changes the ID, and must not prevent the
                 // next start.
@@ -85,30 +82,39 @@ pub(crate) async fn join_or_bootstrap_cluster(
             return;
         }
 
-        if bootstrapper.local.view().is_leader() {
-            propose_bootstrap(&bootstrapper, &bootstrap_op).await;
+        if bootstrapper.local.view().is_leader()
+            && let Err(error) = propose_bootstrap(&bootstrapper, &bootstrap_op).await
+        {
+            tracing::warn!(%error, "failed to bootstrap the cluster; will retry");
         }
         until_view_changes(&bootstrapper.local.view, VIEW_INTERVAL).await;
     }
 }
 
-/// Proposes the operation that gives the cluster its ID. Only logs a failure, because the caller
-/// retries.
-async fn propose_bootstrap(bootstrapper: &Bootstrapper, bootstrap_op: &BootstrapOpFn) {
-    let op = match bootstrap_op() {
-        Ok(op) => op,
-        Err(error) => return tracing::error!("failed to bootstrap the cluster: {error}"),
-    };
-
-    match bootstrapper.writes.propose(op).await {
-        Ok(_) => {
-            bootstrapper.levels.tracker.record_bootstrap();
-            tracing::info!("cluster bootstrapped");
-        }
-        // Another leader has bootstrapped the cluster first.
-        Err(ProposeError::Rejected(Rejection::AlreadyBootstrapped)) => {}
-        Err(error) => tracing::warn!(%error, "failed to bootstrap the cluster; will retry"),
+/// Gives the cluster its ID and its feature level, unless it has an ID already.
+async fn propose_bootstrap(
+    bootstrapper: &Bootstrapper,
+    bootstrap_op: &BootstrapOpFn,
+) -> Result<(), ProposeError> {
+    // The log may be that of an existing cluster, which this node has not applied yet. The state
+    // machine would then reject only the ID, and raise the level without the consent of all
+    // members.
+    bootstrapper.reads.read_barrier().await?;
+    if bootstrapper.local.with_state(State::cluster_id).is_some() {
+        return Ok(());
     }
+
+    let mut ops = vec![bootstrap_op().map_err(ClusterError::proposal_failed)?];
+    ops.extend(bootstrapper.levels.founding_ops().await);
+    let writes = &bootstrapper.writes;
+    let committed = writes
+        .propose_as_leader(new_proposals(ops)?, PROPOSE_TIMEOUT)
+        .await?;
+
+    if committed.outcomes.first() == Some(&Outcome::Bootstrapped) {
+        tracing::info!("cluster bootstrapped");
+    }
+    Ok(())
 }
 
 /// Builds the operation that bootstraps a cluster, with a random cluster ID and a description of
@@ -119,8 +125,9 @@ pub(crate) type BootstrapOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send +
 pub struct Bootstrapper {
     pub(super) local: Arc<LocalNode>,
     elections: Arc<Elections>,
+    reads: Arc<Reads>,
     writes: Arc<Writes>,
-    pub(super) levels: Arc<FeatureLevels>,
+    levels: Arc<FeatureLevels>,
     pub(super) root_keys: Arc<RootKeys>,
     pub(super) peers: Arc<dyn PeerClient>,
     /// Why this node is not a member yet. `None` if it is one, or has only just started to wait.
@@ -131,6 +138,7 @@ impl Bootstrapper {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
         elections: &Arc<Elections>,
+        reads: &Arc<Reads>,
         writes: &Arc<Writes>,
         levels: &Arc<FeatureLevels>,
         root_keys: &Arc<RootKeys>,
@@ -139,6 +147,7 @@ impl Bootstrapper {
         Arc::new(Self {
             local: Arc::clone(local),
             elections: Arc::clone(elections),
+            reads: Arc::clone(reads),
             writes: Arc::clone(writes),
             levels: Arc::clone(levels),
             root_keys: Arc::clone(root_keys),

@@ -54,10 +54,7 @@ impl Membership {
             } else {
                 SiteChange::AnnounceDemotion(node.id)
             };
-            // Skip the announcement if the feature level of the cluster is too low for it.
-            if role.level() <= state.level() {
-                self.records.request_site_change(role).await?;
-            }
+            self.records.request_site_change(role).await?;
 
             let removal = RemovalRequest {
                 name: name.to_owned(),

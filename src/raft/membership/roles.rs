@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use keswick_base::effects::record_write;
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
-use keswick_state_machine::level::SITES_LEVEL;
 use keswick_state_machine::{SiteChange, State};
 use keswick_storage::{LogId, NodeId};
 use openraft::ChangeMembers;
@@ -38,7 +37,6 @@ impl Membership {
             Leader::ThisNode => self.demote_as_leader(name).await?,
             Leader::Other(id, member) => {
                 // Below this level, the leader may run a release that doesn't know the call.
-                self.check_sites_level().await?;
                 let leader = NodeRef::new(id, &member);
                 as_write(self.dialer.demote(leader, name, MEMBERSHIP_TIMEOUT)).await?
             }
@@ -58,8 +56,6 @@ impl Membership {
         match self.leader_for_changes().await? {
             Leader::ThisNode => self.transfer_as_leader(name).await,
             Leader::Other(id, member) => {
-                // Only the call to another node needs this level: an older leader doesn't know it.
-                self.check_sites_level().await?;
                 let leader = NodeRef::new(id, &member);
                 as_write(
                     self.dialer
@@ -72,7 +68,6 @@ impl Membership {
 
     /// Makes the voter `name` a learner. This node must be the leader.
     pub(crate) async fn demote_as_leader(&self, name: &str) -> Result<LogId, MembershipError> {
-        self.check_sites_level().await?;
         let guard = self.lock_membership().await?;
         let member = self.member(name)?;
         if member.id == self.local.storage.node_id() {
@@ -251,22 +246,6 @@ impl Membership {
             Ok(()) => Ok(()),
             Err(ProposeError::Cluster(error)) => Err(error.into()),
             Err(error) => Err(ClusterError::proposal_failed(error).into()),
-        }
-    }
-
-    /// Checks that the feature level supports demotions and requests to transfer leadership.
-    async fn check_sites_level(&self) -> Result<(), MembershipError> {
-        // The level may just have been raised, so catch up with the leader before refusing.
-        if self.local.with_state(State::level) < SITES_LEVEL {
-            self.reads.read_barrier().await?;
-        }
-
-        match self.local.with_state(State::level) {
-            SITES_LEVEL.. => Ok(()),
-            level => Err(MembershipError::Conflict(format!(
-                "this requires feature level {SITES_LEVEL}, and the cluster has level {level}; \
-                 update all members, then run 'kes cluster upgrade'"
-            ))),
         }
     }
 }

@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use keswick_base::secret::Key256;
 use keswick_state_machine::MemberRecord;
-use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_state_machine::{Command, Level, Op, Outcome, Proposal, SiteChange, State};
+use keswick_state_machine::level::OLDEST_SERVED_LEVEL;
+use keswick_state_machine::{Command, Op, Outcome, Proposal, SiteChange, State};
 use keswick_storage::{
     DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
 };
@@ -45,9 +45,6 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Timeout for committing one of the operations that exclude the lost members.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The lowest feature level at which members can be excluded.
-const EXCLUSION_LEVEL: Level = 1;
 
 /// Reason why recovering a node as a single-member cluster failed.
 #[derive(Debug, thiserror::Error)]
@@ -475,7 +472,14 @@ fn exclusion_ops(stored: &StoredClusterInfo, survivors: &Survivors, state: &Stat
         return Vec::new();
     }
 
+    // Raise the level no further than necessary, so that an upgrade in progress can still be rolled
+    // back.
     let mut ops = Vec::new();
+    if state.level() < OLDEST_SERVED_LEVEL {
+        let level = OLDEST_SERVED_LEVEL;
+        ops.push(Op::RaiseLevel { level });
+    }
+
     if let Survivors::Site(learners) = survivors {
         let change = SiteChange::BeginTakeover {
             excluded: lost_members
@@ -487,33 +491,23 @@ fn exclusion_ops(stored: &StoredClusterInfo, survivors: &Survivors, state: &Stat
         ops.push(Op::ChangeSites { change });
     }
 
-    // Raise the level no further than necessary, so that an upgrade in progress can still be rolled
-    // back.
-    if state.level() < EXCLUSION_LEVEL {
-        ops.push(Op::RaiseLevel {
-            level: EXCLUSION_LEVEL,
-        });
-    }
-
     let nodes = lost_members.iter().map(|(id, _)| *id).collect();
     ops.push(Op::Exclude { nodes });
 
     // Store the latest addresses, at which `super::duplicate` looks for a second cluster.
-    if state.level() >= MEMBER_RECORDS_LEVEL {
-        for (node, member) in lost_members {
-            let record = MemberRecord {
-                node,
-                name: member.name.clone(),
-                address: member.cluster_address.clone(),
-                // Keep the time for which the member may still serve keys without a quorum.
-                stale_reads: state
-                    .member_record(node)
-                    .and_then(|record| record.stale_reads),
-                // This setting is only read from the records of current members.
-                keep_deleted_hours: 0,
-            };
-            ops.push(Op::PutMember { record });
-        }
+    for (node, member) in lost_members {
+        let record = MemberRecord {
+            node,
+            name: member.name.clone(),
+            address: member.cluster_address.clone(),
+            // Keep the time for which the member may still serve keys without a quorum.
+            stale_reads: state
+                .member_record(node)
+                .and_then(|record| record.stale_reads),
+            // This setting is only read from the records of current members.
+            keep_deleted_hours: 0,
+        };
+        ops.push(Op::PutMember { record });
     }
 
     ops

@@ -12,7 +12,8 @@ use keswick_base::disk_budget::DiskUse;
 use keswick_base::effects::Write;
 use keswick_base::limits::BATCH_PROPOSALS_MAX;
 use keswick_crypto::random;
-use keswick_state_machine::{Op, Outcome, Proposal, RequestId};
+use keswick_state_machine::level::Level;
+use keswick_state_machine::{Op, Outcome, Proposal, RequestId, State};
 use keswick_storage::{Member, NodeId};
 use keswick_telemetry::traces::{child_span, current_trace_context};
 use tokio::time::Instant;
@@ -234,9 +235,10 @@ impl Writes {
         until_applied(&self.local.storage, index, deadline).await
     }
 
-    /// Checks that this node may write `proposals`. Fails if its disk hangs or lacks the space, or
-    /// if they are blocked because a second cluster has the same ID.
+    /// Checks that this node may write `proposals`. Fails if its disk hangs or lacks the space, if
+    /// they need a higher feature level, or if a second cluster has the same ID.
     fn check_writable(&self, proposals: &[Proposal]) -> Result<(), ProposeError> {
+        check_level(self.local.with_state(State::level), proposals)?;
         self.recovery.check_duplicate(proposals)?;
         self.local.check_disk()?;
         self.check_directory()?;
@@ -316,6 +318,19 @@ impl Writes {
     }
 }
 
+/// Checks that `proposals` need no higher feature level than `level`, or raise it themselves. The
+/// state machine would reject such an operation, but a member that can't read it would halt.
+fn check_level(mut level: Level, proposals: &[Proposal]) -> Result<(), ClusterError> {
+    for Proposal { op, .. } in proposals {
+        if let Op::RaiseLevel { level: raised } = op {
+            level = level.max(*raised);
+        } else if op.level() > level {
+            return Err(ClusterError::Local(LocalFailure::LevelTooLow(op.level())));
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether `error` proves that an attempt has written nothing to a log.
 fn is_certainly_unwritten(error: &ClusterError, deadline: Instant) -> bool {
     // After the deadline, `DiskFull` is no proof, but a guess at why the attempt has timed out.
@@ -350,4 +365,22 @@ pub fn request_id() -> Result<RequestId, ProposeError> {
     Ok(RequestId::from_be_bytes(
         *bytes.first_chunk().unwrap_or(&[0; 16]),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operation_above_the_level_is_proposed_only_after_a_raise() {
+        let check = |level, ops: &[Op]| {
+            check_level(level, &new_proposals(ops.to_vec()).expect("request IDs")).is_ok()
+        };
+        let (raise, erase) = (Op::RaiseLevel { level: 6 }, Op::EraseDeletedKeys);
+
+        assert!(check(6, std::slice::from_ref(&erase)));
+        assert!(!check(5, std::slice::from_ref(&erase)));
+        assert!(check(5, &[raise.clone(), erase.clone()]));
+        assert!(!check(5, &[erase, raise]));
+    }
 }

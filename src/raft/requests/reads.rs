@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::text::duration::display_seconds;
-use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
 use keswick_state_machine::{KeyLocation, State};
 use keswick_storage::LogId;
 use tokio::sync::watch;
@@ -84,11 +83,6 @@ impl Reads {
     /// is shorter.
     fn effective_stale_reads(&self) -> Duration {
         let configured = self.local.settings.stale_reads_max;
-        // Below this feature level, the cluster keeps no member records.
-        if self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL {
-            return configured;
-        }
-
         // Without a record, only the time that is always allowed remains.
         let recorded = self
             .local

@@ -405,7 +405,6 @@ struct PeerRewriteStatus {
     responds: bool,
     renews_database: bool,
     /// Whether the member still has to clean its disk after a root key rotation or key purge.
-    /// Always `false` for older releases, which don't support the cleanup.
     has_old_records: bool,
 }
 
@@ -416,7 +415,7 @@ impl PeerRewriteStatus {
         current_epoch: Option<Epoch>,
     ) -> Self {
         // A member with a clean disk reports the current epoch, and any other member 0 or an
-        // earlier epoch. An older release reports `None`.
+        // earlier epoch.
         let clean_epoch = status.and_then(|status| status.clean_epoch);
         Self {
             is_voter: member.is_voter,

@@ -33,8 +33,7 @@ pub struct MemberRootKeys {
     /// Root keys that the member has loaded, in the order of its configuration. `None` if the
     /// member does not respond.
     pub loaded: Option<Vec<RootKeyId>>,
-    /// Root keys that the cluster has used, as far as the member knows. Empty if the member runs an
-    /// older release.
+    /// Root keys that the cluster has used, as far as the member knows.
     pub used: Vec<RootKeyId>,
 }
 

@@ -284,7 +284,7 @@ impl Core {
         let node = RaftHandle::new(Components {
             old_records: OldRecords::new(&local, &members, &elections, &recovery),
             bootstrapper: Bootstrapper::new(
-                &local, &elections, &writes, &levels, &root_keys, peers,
+                &local, &elections, &reads, &writes, &levels, &root_keys, peers,
             ),
             membership: Membership::new(
                 &local, &members, &elections, &recovery, &reads, &records, dialer,

@@ -30,7 +30,6 @@ use keswick_crypto::random;
 use keswick_storage::{LogId, Member, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tonic::Code;
 use tonic::{Response, Status};
 
 use super::channel::{Channel, Connector};
@@ -227,7 +226,6 @@ impl Dialer {
         match call.await {
             // An empty error means that the node has connected.
             Ok(response) => Ok(Some(response.error).filter(|error| !error.is_empty())),
-            Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Ok(None),
             Err(error) => Err(cluster_error(&error)),
         }
     }

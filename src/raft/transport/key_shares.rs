@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, StorageHandle};
-use keswick_wire::released_texts::NODE_IS_SEALED;
+use keswick_wire::message_texts::NODE_IS_SEALED;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::body::Body;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use keswick_base::limits::KEYS_COMPARED_MAX;
 use tokio::time::Instant;
-use tonic::Code;
 
 use super::dial::Dialer;
 use super::dial::link::{CallError, request_with_timeout};
@@ -45,9 +44,7 @@ impl Dialer {
 
         let result = match call(request.clone()).await {
             // Retry once, because the connection may date from before a restart of the node.
-            Err(CallError::Failed(status)) if status.code() != Code::Unimplemented => {
-                call(request).await
-            }
+            Err(CallError::Failed(_)) => call(request).await,
             result => result,
         };
 
@@ -58,9 +55,6 @@ impl Dialer {
                 Answer::Away => KeystoreProbeResult::Away,
                 Answer::Unspecified => KeystoreProbeResult::Unknown,
             },
-            Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
-                KeystoreProbeResult::Unknown
-            }
             Err(_) => KeystoreProbeResult::Away,
         }
     }

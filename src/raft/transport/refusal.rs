@@ -6,7 +6,7 @@
 //! reason why a node is unavailable, such as being sealed.
 
 use bytes::Bytes;
-use keswick_wire::released_texts::absence_of_refusal;
+use keswick_wire::message_texts::absence_of_refusal;
 use prost::Message as _;
 use tonic::{Code, Status};
 
@@ -46,7 +46,8 @@ pub(super) fn wrong_sender() -> Status {
 /// a root key.
 pub(super) fn no_common_root_key() -> Status {
     let text = "the two nodes have no root key in common, so policies are not accepted; \
-                `cluster.root_key` must be the same on all nodes";
+                `cluster.root_key` must be the same on all nodes. A node of release 0.3.0 or \
+                older must be upgraded, or the others must go back to its release";
     refusal_status(Code::PermissionDenied, Kind::WrongSender, text.to_owned())
 }
 

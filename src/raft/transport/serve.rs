@@ -24,7 +24,6 @@ use bytes::Bytes;
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_state_machine::Command;
-use keswick_state_machine::level::{Level, ROOT_KEY_PROOFS_LEVEL};
 use keswick_storage::{
     Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
     proposals_of,
@@ -215,28 +214,19 @@ impl NodeServer {
             }
             // The caller has joined this cluster while this node was unreachable.
             Some(_) => Ok(peer),
-            // Older releases don't send the header, so the caller may belong to either cluster.
+            // A node omits the header until it has applied its admission, so the caller may belong
+            // to either cluster.
             // Accept it only if this node has no quorum, and may therefore need a new leader.
             None if has_recent_quorum() => Err(not_member),
             None => Ok(peer),
         }
     }
 
-    /// Checks that `peer` may change policies, as a leader or with a proposal. From
-    /// [`ROOT_KEY_PROOFS_LEVEL`] on, its certificate must prove that it has a root key: the join
-    /// secret, which admits a node to the cluster, is not enough.
-    ///
-    /// `change_level` is the feature level that the change needs, if it is known. It counts too,
-    /// because an empty node doesn't know the level of its cluster yet.
-    fn ensure_may_change_policies(
-        &self,
-        peer: &Peer,
-        change_level: Option<Level>,
-    ) -> Result<(), Status> {
-        let cluster_level = self.storage.applied().load().state.level();
-        let needs_proof = cluster_level >= ROOT_KEY_PROOFS_LEVEL
-            || change_level.is_some_and(|level| level >= ROOT_KEY_PROOFS_LEVEL);
-        if needs_proof && !self.tls.has_root_key(peer) {
+    /// Checks that `peer` may change policies, as a leader or with a proposal. Its certificate must
+    /// prove that it has a root key: the join secret, which admits a node to the cluster, is not
+    /// enough.
+    fn ensure_may_change_policies(&self, peer: &Peer) -> Result<(), Status> {
+        if !self.tls.has_root_key(peer) {
             return Err(no_common_root_key());
         }
         Ok(())

@@ -108,9 +108,6 @@ pub(super) struct ReceivedSnapshot {
     /// Whether the snapshot could be a later version of this node's state. It can't if it lacks
     /// more of this node's keys than were deleted in between.
     pub(super) is_possible_successor: bool,
-    /// Whether the snapshot has named admins, which are identities with admin rights. The sender
-    /// must then prove that it has a root key.
-    pub(super) has_admins: bool,
     /// History of the leaders that wrote the log entries in the snapshot.
     pub(super) leaders: LeaderHistory,
 }
@@ -175,7 +172,6 @@ enum Verdict {
     Valid {
         file: RaftSnapshotFile,
         is_possible_successor: bool,
-        has_admins: bool,
     },
     /// The received data is invalid, for this reason.
     Invalid(String),
@@ -191,15 +187,10 @@ async fn verify_snapshot(
     let meta = header.meta.clone();
     let applied = storage.applied().load_full();
     let verification = run_blocking(storage, move || {
-        let mut has_admins = false;
-        let result = file.verify_as_successor(&meta, &applied, |state| {
-            has_admins = state.admins().next().is_some();
-        });
-        match result {
+        match file.verify_as_successor(&meta, &applied) {
             Ok(is_possible_successor) => Ok(Verdict::Valid {
                 file,
                 is_possible_successor,
-                has_admins,
             }),
             // These errors are failures of this node, and say nothing about the snapshot.
             Err(error @ (DbError::Io { .. } | DbError::Closed)) => Err(error),
@@ -219,7 +210,6 @@ async fn verify_snapshot(
         Verdict::Valid {
             file,
             is_possible_successor,
-            has_admins,
         } => Ok(ReceivedSnapshot {
             vote: header.vote,
             snapshot: RaftSnapshot {
@@ -227,7 +217,6 @@ async fn verify_snapshot(
                 snapshot: Box::new(file),
             },
             is_possible_successor,
-            has_admins,
             leaders: header.leaders,
         }),
         Verdict::Invalid(reason) => Err(damaged_snapshot_status(reason)),

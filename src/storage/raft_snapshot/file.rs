@@ -152,9 +152,7 @@ impl RaftSnapshotFile {
     }
 
     /// Verifies the snapshot, and returns whether its state could be a later version of this node's
-    /// state `own`. If not, the sender's history has diverged from this node's. Also passes the
-    /// snapshot's state to `inspect`, so that the caller can examine it without decoding the file
-    /// again.
+    /// state `own`. If not, the sender's history has diverged from this node's.
     ///
     /// # Errors
     ///
@@ -163,10 +161,8 @@ impl RaftSnapshotFile {
         &self,
         meta: &SnapshotMeta,
         own: &AppliedState,
-        inspect: impl FnOnce(&State),
     ) -> Result<bool, DbError> {
         let state = self.load(meta, &own.state)?;
-        inspect(&state);
 
         let is_older = next_index(meta.last_log_id) <= next_index(own.last_applied);
         // An older snapshot is harmless, because Raft never installs it.

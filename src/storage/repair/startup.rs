@@ -46,8 +46,6 @@ pub(crate) struct OpenedDb {
     pub(crate) loaded: LoadedState,
     /// Description of the corruption and of its effect, or `None` if the database was intact.
     pub(crate) damage: Option<String>,
-    /// Whether a release without a log mirror has used the directory last.
-    pub(crate) was_used_by_older_release: bool,
 }
 
 /// The verified content of a database.
@@ -56,7 +54,6 @@ struct VerifiedContent {
     positions: LogPositions,
     history: LogHistory,
     mirror: LogMirror,
-    was_used_by_older_release: bool,
 }
 
 /// Opens the database of `dir`. `boot_id` identifies the machine's current boot. Blocks.
@@ -99,7 +96,6 @@ pub(crate) fn open(
         positions,
         history,
         mirror,
-        was_used_by_older_release,
     } = verified;
 
     // Open the database itself. Complete the operations that a crash has interrupted, and apply the
@@ -126,7 +122,6 @@ pub(crate) fn open(
         history,
         loaded,
         damage,
-        was_used_by_older_release,
     })
 }
 
@@ -158,8 +153,6 @@ fn verify(
                 positions,
                 history,
                 mirror,
-                was_used_by_older_release: old_mirror
-                    .shows_older_release(witness.record(), positions.purged),
             })
         });
         result.map_err(|error| OpenError::from_read_error(dir.path(), &error))

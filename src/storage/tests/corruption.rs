@@ -354,11 +354,8 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
         std::fs::write(file, bytes).expect("written");
     }
     // The first start finds the outdated mirror and replaces it, so the second finds a current one.
-    // An outdated mirror counts as the sign of an older release, which doesn't update the mirror.
-    for is_outdated in [true, false] {
-        let storage = open(path);
-        assert_eq!(storage.handle.was_used_by_older_release(), is_outdated);
-        assert_complete(storage, &before).await;
+    for _ in 0..2 {
+        assert_complete(open(path), &before).await;
     }
 
     // A corrupted mirror causes no rebuild of the intact database.

@@ -73,10 +73,16 @@ pub fn member_change(change: &MemberChangeRequest) -> Vec<u8> {
     go_json::to_go_json(change)
 }
 
-/// Parses the request body of a membership change. An invalid body yields the default, for
-/// compatibility with releases that ignored the body.
-pub fn parse_member_change(body: &[u8]) -> MemberChangeRequest {
-    object::parse(body).unwrap_or_default()
+/// Parses the request body of a membership change. The body may be empty.
+///
+/// # Errors
+///
+/// [`InvalidBody`] if there is a body, and it is not such a request.
+pub fn parse_member_change(body: &[u8]) -> Result<MemberChangeRequest, InvalidBody> {
+    match body {
+        [] => Ok(MemberChangeRequest::default()),
+        body => object::parse(body).map_err(|_| InvalidBody),
+    }
 }
 
 #[cfg(test)]
@@ -112,15 +118,13 @@ mod tests {
         let change = MemberChangeRequest { force: true };
         let body = member_change(&change);
         assert_eq!(body, b"{\"force\":true}\n");
-        assert_eq!(parse_member_change(&body), change);
-        for body in [
-            &b""[..],
-            b"{}",
-            b"force",
-            b"{\"force\":\"true\"}",
-            b"[true]",
-        ] {
-            assert_eq!(parse_member_change(body), MemberChangeRequest::default());
+        assert_eq!(parse_member_change(&body), Ok(change));
+        for body in [&b""[..], b"{}"] {
+            let unforced = MemberChangeRequest { force: false };
+            assert_eq!(parse_member_change(body), Ok(unforced));
+        }
+        for body in [&b"force"[..], b"{\"force\":\"true\"}", b"[true]"] {
+            assert_eq!(parse_member_change(body), Err(InvalidBody));
         }
     }
 }

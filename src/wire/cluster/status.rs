@@ -16,7 +16,6 @@ use keswick_base::text::duration::display_seconds;
 use serde::{Deserialize, Serialize};
 
 use crate::migration::SkippedEntries;
-use crate::released_texts;
 use crate::status::reader;
 
 /// Response body of `/v1/cluster/status`.
@@ -55,7 +54,7 @@ pub struct ClusterStatus {
     pub root_key: RootKeyStatus,
     /// All members of the cluster.
     pub members: Vec<MemberStatus>,
-    /// Feature level, which decides the formats that the nodes write. Older servers omit it.
+    /// Feature level, which decides the formats that the nodes write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<u64>,
     /// The next feature level and what is blocking it. Omitted if the node supports no higher
@@ -95,7 +94,7 @@ pub struct ClusterStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kv_secrets: Option<u64>,
     /// A log index that covers all changes acknowledged before the request. Omitted if the node
-    /// could not catch up with a quorum, and by older releases.
+    /// could not catch up with a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_index: Option<u64>,
     /// Names of the removed members that may still serve clients; omitted if there are none.
@@ -104,12 +103,6 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
-    /// Returns whether the responding node has lost its data directory. Older releases report that
-    /// only in the text of `problem`.
-    pub fn is_directory_lost(&self) -> bool {
-        self.directory_lost || released_texts::is_directory_lost(&self.problem)
-    }
-
     /// Returns the member called `name`, if there is one.
     pub fn member(&self, name: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.name == name)
@@ -303,7 +296,7 @@ pub struct MemberStatus {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
     /// Cause of `error`: `stopped`, `lookup`, `clock`, `sealed`, `hung_disk`,
-    /// `other_data_directory` or `other`. Omitted without an error, and by older releases.
+    /// `other_data_directory` or `other`. Omitted without an error.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cause: String,
     /// Whether the member's disk is too full for writes.
@@ -316,7 +309,7 @@ pub struct MemberStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_copies: Vec<String>,
     /// The paths in `other_copies` that are inside the data directory. Omitted without
-    /// `other_copies`, and if the member or the responding node runs an older release.
+    /// `other_copies`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies_in_data_directory: Option<Vec<String>>,
     /// Program version of the member; empty if it doesn't respond.
@@ -336,18 +329,13 @@ impl MemberStatus {
     /// Returns the copies inside the member's data directory. An erasure or a root key rotation
     /// counts as unfinished until the operator deletes them.
     pub fn blocking_copies(&self) -> impl Iterator<Item = &String> {
-        self.other_copies
-            .iter()
-            .filter(|path| match &self.copies_in_data_directory {
-                Some(copies) => copies.contains(path),
-                None => released_texts::is_in_data_directory(path),
-            })
+        let inside = self.copies_in_data_directory.as_ref();
+        inside.unwrap_or(&self.other_copies).iter()
     }
 
-    /// Returns why the member doesn't respond. For older releases, the cause is derived from the
-    /// text of `error`.
+    /// Returns why the member doesn't respond.
     pub fn absence_cause(&self) -> AbsenceCause {
-        released_texts::absence_cause(&self.cause, &self.error)
+        AbsenceCause::named(&self.cause)
     }
 }
 
@@ -434,25 +422,6 @@ mod tests {
             level: Some(2),
             ..ClusterStatus::default()
         }
-    }
-
-    #[test]
-    fn the_texts_of_older_releases_are_parsed_only_if_the_new_fields_are_missing() {
-        let older_release = MemberStatus {
-            error: "failed to connect to clock.test:7374: Connection refused".to_owned(),
-            other_copies: vec!["/quarantine/backups".to_owned()],
-            ..MemberStatus::default()
-        };
-        assert_eq!(older_release.absence_cause(), AbsenceCause::Stopped);
-        assert_eq!(older_release.blocking_copies().count(), 1);
-
-        let current_release = MemberStatus {
-            cause: "lookup".to_owned(),
-            copies_in_data_directory: Some(Vec::new()),
-            ..older_release
-        };
-        assert_eq!(current_release.absence_cause(), AbsenceCause::Lookup);
-        assert_eq!(current_release.blocking_copies().count(), 0);
     }
 
     #[test]

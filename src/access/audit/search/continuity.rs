@@ -13,7 +13,6 @@ use std::sync::LazyLock;
 
 use keswick_base::clock::Timestamp;
 use keswick_wire::audit_search::{AuditQuery, RecordPeriod, SearchPart};
-use keswick_wire::released_texts::DELETED_FILES;
 use keswick_wire::routes;
 use memchr::memmem::Finder;
 use serde_json::Value;
@@ -214,7 +213,8 @@ impl Continuity {
             );
         } else if !self.has_lines {
             // The oldest file doesn't begin the chain, so older files were deleted.
-            let is_reported = self.report_gap_until(time, DELETED_FILES);
+            let reason = "older files were deleted or moved; '--since' limits the period";
+            let is_reported = self.report_gap_until(time, reason);
             self.first_gap_is_retention = is_reported && self.gaps.len() == 1;
         } else {
             self.report_gap_until(

@@ -86,7 +86,7 @@ pub(super) async fn compared_facts(
 /// Returns whether a member has yet to compare the old data in `scope` with the cluster as of the
 /// log index `required_index`.
 fn is_comparing(facts: &MemberFacts, required_index: u64, scope: ComparisonScope<'_>) -> bool {
-    // A member without a site, or with an older release, never compares.
+    // A member without a site never compares.
     let Some(data) = &facts.former_data else {
         return false;
     };

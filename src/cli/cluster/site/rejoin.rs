@@ -14,7 +14,6 @@ use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
 use keswick_node::{NodeError, RecoveryMode, data_directory, former_directory, recover};
-use keswick_state_machine::level::TAKEOVER_RESTORES_LEVEL;
 use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
 use keswick_wire::diagnosis::FormerSnapshot;
 
@@ -347,7 +346,7 @@ async fn compare_file(
             .or_failure("failed to compare the old data with the cluster: ")?;
         let output = Output::detect();
         super::print_text(&snapshot::merge_text(&output, file, &summary, is_dry_run))?;
-        key_advice = next_steps(&summary, file, can_restore_keys(status));
+        key_advice = next_steps(&summary, file);
     }
 
     match member_comparison {
@@ -361,7 +360,7 @@ async fn compare_file(
         failed_or_missing => {
             let reason = failed_or_missing
                 .and_then(|comparison| comparison.error.as_deref())
-                .unwrap_or("it is stopped, or runs an older release");
+                .unwrap_or("it is stopped");
             print_labeled_error(
                 "WARNING:",
                 &format!(
@@ -374,16 +373,6 @@ async fn compare_file(
     }
 
     key_advice.iter().try_for_each(|step| print_line(step))
-}
-
-/// Returns whether `kes key restore` works now. During a takeover, it needs a certain feature
-/// level.
-fn can_restore_keys(status: &ClusterStatus) -> bool {
-    let is_takeover_over = status.takeover_excluded.is_empty();
-    is_takeover_over
-        || status
-            .level
-            .is_some_and(|level| level >= u64::from(TAKEOVER_RESTORES_LEVEL))
 }
 
 /// Reports that the cluster lacks nothing of the snapshot `file`.
@@ -401,20 +390,12 @@ fn print_archive_advice(file: &Path, status: &ClusterStatus) -> Result<(), Failu
 }
 
 /// Returns the advice for each kind of difference between the keys of the snapshot `file` and those
-/// of the cluster. `can_restore` is false if `kes key restore` must wait for the end of the
-/// takeover.
-fn next_steps(summary: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
-    let restore = format!(
-        "The deleted keys or versions were in the old data, and a merge leaves them deleted. Keep \
-         the snapshot, which may have their only copy. Check them, and run 'kes key restore' or \
-         'kes key version restore' for those that you need{}. For KV secrets, see 'After a \
-         takeover' in connect/kv.md.",
-        if can_restore {
-            ""
-        } else {
-            ", right after 'kes cluster site end-takeover'"
-        }
-    );
+/// of the cluster.
+fn next_steps(summary: &MergeSummary, file: &Path) -> Vec<String> {
+    let restore = "The deleted keys or versions were in the old data, and a merge leaves them \
+        deleted. Keep the snapshot, which may have their only copy. Check them, and run 'kes key \
+        restore' or 'kes key version restore' for those that you need. For KV secrets, see 'After \
+        a takeover' in connect/kv.md.";
     let merge = format!(
         "To add the missing keys, run: kes cluster snapshot merge {}",
         shell_word(&file.to_string_lossy())
@@ -426,7 +407,7 @@ fn next_steps(summary: &MergeSummary, file: &Path, can_restore: bool) -> Vec<Str
             "Keep the snapshot: a merge does not resolve the conflicts. See 'Two keys with one \
              name' in operate/merge.md.",
         ),
-        (summary.deleted.count, &restore),
+        (summary.deleted.count, restore),
         // The cluster lacks both kinds of keys. The `missing` ones are in use in the snapshot, and
         // the `removed` ones are deleted there, but restorable.
         (summary.missing.count + summary.removed.count, &merge),
@@ -445,11 +426,10 @@ mod tests {
     #[test]
     fn deleted_keys_and_conflicts_are_not_reported_as_complete() {
         let mut summary = MergeSummary::default();
-        let steps = |summary: &MergeSummary| next_steps(summary, Path::new("file"), false).concat();
+        let steps = |summary: &MergeSummary| next_steps(summary, Path::new("file")).concat();
         assert!(steps(&summary).is_empty());
         summary.deleted.count = 1;
         assert!(steps(&summary).contains("Keep the snapshot, which may have their only copy"));
-        assert!(steps(&summary).contains("you need, right after"));
         summary.conflicts.count = 1;
         assert!(
             steps(&summary).starts_with("Keep the snapshot") && !steps(&summary).contains("run: ")

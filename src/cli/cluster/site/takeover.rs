@@ -15,7 +15,6 @@ use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
 use keswick_node::{RecoveryMode, RecoveryPreview, data_directory, recover};
-use keswick_state_machine::level::SITES_LEVEL;
 use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::MemberFacts;
 
@@ -54,7 +53,7 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     let other_members = &node.former_cluster.others;
     // The site of each member by node ID, as the cluster has recorded it in its replicated state.
     let labels = &node.state.sites().labels;
-    if node.state.level() < SITES_LEVEL || labels.get(&node.id) != Some(&site) {
+    if labels.get(&node.id) != Some(&site) {
         return Err(Failure::Refused(format!(
             "the cluster has not recorded that {name} belongs to site {site}; use another node of \
              the site, or see 'A lost majority' in repair/recovery.md"
@@ -284,9 +283,7 @@ fn warn_of_uncompared_data(name: &str, facts: &MemberFacts, has_rejoined: bool) 
     if facts.former_data.is_none() && has_rejoined {
         print_labeled_error(
             "WARNING:",
-            &format!(
-                "{name} has not compared its old data: it runs an older release, or has no site"
-            ),
+            &format!("{name} has not compared its old data: it has no site"),
         );
     }
 

@@ -238,11 +238,7 @@ impl Copier<'_> {
                     Err(CopyError::Removed)
                 }
             }
-            // A server that can't import signing keys may still import the encryption keys, so
-            // these two errors concern only this key.
-            Err(error) if is_signing_key && error.status() == Some(406) => Err(CopyError::Single(
-                "the server is too old to import signing keys".to_owned(),
-            )),
+            // A server that can't import signing keys may still import the encryption keys.
             Err(error) if is_signing_key && error.status() == Some(501) => {
                 Err(CopyError::Single(format!("cluster: {error}")))
             }
@@ -268,7 +264,8 @@ impl Copier<'_> {
                 Err(error) => return Err(error.into()),
             };
             return Err(CopyError::Single(format!(
-                "the cluster has the key, but did not decrypt with version {version}: {problem}"
+                "the cluster has the key, but did not decrypt with version {version}: {problem}. \
+                 'kes key info' shows whether that version is disabled"
             )));
         }
         Ok(())

@@ -237,11 +237,6 @@ async fn describe(
         .await
         .or_failure(context)?;
     match SigningKeyType::parse(&key.algorithm) {
-        // Every signing key has an enabled version, and so a public key. The list is only empty if
-        // the response has passed through an older edge server (a caching proxy), which drops it.
-        Some(_) if key.public_keys.is_empty() => Err(Failure::Refused(format!(
-            "{context}the server is too old for signing keys"
-        ))),
         Some(key_type) => Ok((key_type, key.public_keys)),
         None => Err(Failure::Refused(format!(
             "{context}it is an encryption key; 'kes key create --type' creates a signing key"

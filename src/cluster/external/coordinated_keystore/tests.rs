@@ -144,7 +144,6 @@ async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
         let make = async || {
             let fixture = TwoNodeCluster::new(behavior);
             // The contract includes key names with dots, which need a higher feature level.
-            test_samples::raise_level(&fixture.nodes[0]).await;
             Arc::clone(&fixture.coordinated[1])
         };
         contract::check_with(values, make).await;

@@ -27,7 +27,7 @@ use futures_util::future::join_all;
 enum FakePeer {
     Node(Arc<SharedKeyStore<FakePeers>>),
     /// Runs a release that doesn't support probes.
-    Older,
+    Unknown,
     Away,
     /// Never responds, so that the probe times out after this time. Only for tests in paused time.
     Hanging(Duration),
@@ -85,7 +85,7 @@ impl MemberProber for FakePeers {
         let responses = others.map(async |(name, peer)| {
             let response = match peer {
                 FakePeer::Node(node) => node.respond_to_probe(probe.clone()).await,
-                FakePeer::Older => KeystoreProbeResult::Unknown,
+                FakePeer::Unknown => KeystoreProbeResult::Unknown,
                 FakePeer::Away => KeystoreProbeResult::Away,
                 FakePeer::Hanging(time) => {
                     let response = tokio::time::timeout(time, std::future::pending()).await;
@@ -400,12 +400,12 @@ async fn one_misconfigured_node_does_not_stop_the_others() {
     // Neither node is verified yet, so neither can be considered right.
     assert_eq!(mismatching_nodes(&first).await, ["node2"]);
     assert_eq!(mismatching_nodes(&wrong).await, ["node1"]);
-    peers.set("node2", FakePeer::Older);
+    peers.set("node2", FakePeer::Unknown);
     tokio::time::advance(KEYSTORE_VERIFY_INTERVAL).await;
     first
         .verify_shared()
         .await
-        .expect("an older release is believed");
+        .expect("a node with nothing to compare is believed");
     // The first node is verified now, and stays so.
     peers.set("node2", FakePeer::Node(Arc::clone(&wrong)));
     tokio::time::advance(KEYSTORE_REVERIFY_INTERVAL).await;

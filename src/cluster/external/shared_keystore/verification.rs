@@ -273,7 +273,7 @@ pub(super) fn evaluate_responses(
     let majority_size = majority(responses.len());
     // This node counts towards the majority too.
     let same = count(KeystoreProbeResult::Same) + 1;
-    // A node responds `Unknown` if it runs an older release, or has nothing to compare. Count it as
+    // A node responds `Unknown` if it has nothing to compare. Count it as
     // agreeing, so that upgrades work, but only if no node dissents.
     let not_dissenting = same + count(KeystoreProbeResult::Unknown);
 

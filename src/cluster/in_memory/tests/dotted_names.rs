@@ -7,21 +7,6 @@ use super::*;
 const NAMES: [&str; 3] = ["a", "a.00000002", "a.8"];
 
 #[test]
-fn a_name_with_dots_is_not_proposed_below_its_feature_level() {
-    let harness = ModelHarness::new();
-    harness
-        .propose(Op::RaiseLevel { level: 2 })
-        .expect("raised");
-    let created = expect_ready(harness.store.create(name("a.b"), value()));
-    assert!(created.is_err_and(|error| error.to_string().contains("kes cluster upgrade")));
-    harness
-        .propose(Op::RaiseLevel { level: 3 })
-        .expect("raised");
-    expect_ready(harness.store.create(name("a.b"), value())).expect("created");
-    assert_eq!(harness.store.raft.with_state(State::level_of_keys), 3);
-}
-
-#[test]
 fn each_removed_key_is_listed_once_for_every_prefix() {
     let store = InMemoryKeyStore::new(RULES).expect("random bytes");
     let names = ["a", "a-1", "a.8", "a.8.1", "a.9", "b", "b.1"];

@@ -5,10 +5,6 @@
 //! key is a removed key that has become part of a newer key, which then decrypts its ciphertexts.
 //! The combined key computes HMACs with the HMAC key of exactly one of its parts.
 //!
-//! A cluster starts at its lowest *feature level*, at which keys can only be created, used and
-//! deleted for good. Versions, settings, removed keys and the clock exist only after
-//! [`Step::Raise`].
-//!
 //! The tests with real processes and the simulation include this file too, so it uses no other
 //! module of the crate.
 
@@ -72,8 +68,6 @@ pub(crate) enum Step {
     AddAgain(&'static str, usize),
     /// Advance the cluster clock by an hour.
     Hour,
-    /// Raise the feature level.
-    Raise,
     /// Replace the state with its own Raft snapshot.
     Snapshot,
     /// Restore a snapshot file into an empty cluster, and continue with that cluster.
@@ -104,7 +98,6 @@ impl Step {
             | Self::AddAgain(name, _) => Some(name),
             Self::Encrypt(_)
             | Self::Hour
-            | Self::Raise
             | Self::Snapshot
             | Self::Backup
             | Self::MergeIntoEmpty
@@ -153,7 +146,6 @@ pub(crate) fn step_with(names: &'static [&'static str]) -> impl Strategy<Value =
         1 => (any_name(), 0..3_usize).prop_map(|(name, index)| Step::Purge(name, index)),
         2 => (any_name(), 0..3_usize).prop_map(|(name, index)| Step::AddAgain(name, index)),
         4 => Just(Step::Hour),
-        6 => Just(Step::Raise),
         2 => Just(Step::Snapshot),
         2 => Just(Step::Backup),
         3 => Just(Step::MergeIntoEmpty),
@@ -169,7 +161,6 @@ pub(crate) enum StepResult {
     NotFound,
     Exists,
     Refused,
-    Unsupported,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -216,8 +207,6 @@ pub(crate) struct Origin {
 
 #[derive(Clone, Default)]
 pub(crate) struct Model {
-    /// Whether the feature level has been raised.
-    is_raised: bool,
     hours: u64,
     keys: BTreeMap<&'static str, Key>,
     /// Removed keys in order of deletion.
@@ -464,17 +453,11 @@ impl Model {
             }
             Step::Delete(name) => match self.keys.remove(name) {
                 Some(key) => {
-                    if self.is_raised {
-                        self.deleted.push(RemovedKey { name, until, key });
-                    }
+                    self.deleted.push(RemovedKey { name, until, key });
                     StepResult::Done
                 }
                 None => StepResult::NotFound,
             },
-            Step::Raise => {
-                self.is_raised = true;
-                StepResult::Done
-            }
             Step::Hour => {
                 self.pass_hour();
                 StepResult::Done
@@ -495,12 +478,6 @@ impl Model {
             | Step::Save
             | Step::MergeSaved
             | Step::RotateRoot => StepResult::Done,
-            // All remaining steps need the raised feature level.
-            _ if !self.is_raised => match step {
-                // A rotation reports a missing key before it checks the feature level.
-                Step::Rotate(name) if !self.has(name) => StepResult::NotFound,
-                _ => StepResult::Unsupported,
-            },
             Step::Restore(name, index, mode) => self.restore(name, *index, *mode),
             Step::AddAgain(name, index) => match self.keys.get_mut(name) {
                 Some(key) if *index < key.added.len() => {
@@ -530,9 +507,6 @@ impl Model {
     }
 
     fn pass_hour(&mut self) {
-        if !self.is_raised {
-            return;
-        }
         self.hours += 1;
         let hours = self.hours;
         for key in self.keys.values_mut() {

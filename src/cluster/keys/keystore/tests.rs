@@ -201,7 +201,6 @@ async fn keeps_the_contract() {
     let make = async || {
         let number = count.fetch_add(1, Ordering::Relaxed);
         let cluster = SingleNodeCluster::open(&root.path().join(number.to_string()));
-        crate::test_samples::raise_level(&cluster.store.raft).await;
         Arc::new(cluster)
     };
     contract::check_with(values, make).await;

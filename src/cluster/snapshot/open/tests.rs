@@ -46,7 +46,7 @@ fn a_backup_restores_what_was_backed_up() {
 }
 
 #[test]
-fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
+fn rotated_keys_are_restored_with_their_versions() {
     let seals = record_sealer(&[1]);
     let mut old = cluster(&seals, 3, 20);
     for value in [b"two", b"new"] {
@@ -55,11 +55,6 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
     let content = backup(&seals, &old.for_snapshot());
     let opened = open(&content, &seals).expect("a backup");
     assert_eq!(opened.counts().versions, 2);
-    let mut new = bootstrapped(&seals);
-    let refused = opened
-        .batches(5)
-        .try_for_each(|batch| apply_ops(&mut new, batch));
-    assert_eq!(refused, Err(Rejection::LevelTooLow));
     let mut new = bootstrapped(&seals);
     let level = supported();
     apply(&mut new, UNUSED_REQUEST_ID, Op::RaiseLevel { level });

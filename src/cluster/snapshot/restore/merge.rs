@@ -131,7 +131,6 @@ impl RestoreCoordinator {
     ) -> Result<MergeReport, RestoreError> {
         let _permit = self.acquire_permit()?;
         let (snapshot, mut report) = self.open_and_compare(id).await?;
-        self.check_level(&snapshot)?;
 
         // Take the names to merge out of the report. Each change that succeeds puts its name back.
         let mut names = std::mem::take(&mut report.missing);
@@ -189,7 +188,6 @@ impl RestoreCoordinator {
     /// Checks that this node has all of the cluster's keys, so that a local miss can be trusted.
     async fn check_complete(&self) -> Result<(), RestoreError> {
         self.raft.reads().read_barrier().await?;
-        self.raft.levels().until_first_level().await?;
 
         self.raft.local().with_state(|state| {
             if state.cluster_id().is_none() {

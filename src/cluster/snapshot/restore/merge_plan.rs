@@ -145,18 +145,10 @@ pub(crate) fn plan(
     }
 
     let sides = Sides::new(snapshot, cluster, seals, name);
-    let mut plan = match StoredName::decode(name) {
-        StoredName::Key(_) => keys::plan(&sides)?,
-        StoredName::Secret(_) => secrets::plan(&sides)?,
-    };
-
-    // Leave out the steps that need a higher feature level than the cluster has.
-    let is_supported = |step: &Step| step.op.level() <= cluster.level();
-    if !plan.steps.iter().all(is_supported) {
-        plan.steps.retain(is_supported);
-        plan.report(MergeConflict::LevelTooLow);
+    match StoredName::decode(name) {
+        StoredName::Key(_) => keys::plan(&sides),
+        StoredName::Secret(_) => secrets::plan(&sides),
     }
-    Ok(plan)
 }
 
 #[cfg(test)]

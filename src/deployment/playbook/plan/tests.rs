@@ -131,6 +131,7 @@ impl Deployment {
             name: name.to_owned(),
             voter: true,
             reachable: true,
+            version: PREVIOUS_RELEASE.to_owned(),
             ..MemberStatus::default()
         };
         let mut deployment = Self {
@@ -297,4 +298,13 @@ fn check_table_from(set_up: fn() -> Deployment, cases: &[Case]) {
             case.name
         );
     }
+}
+
+#[test]
+fn the_previous_release_is_the_one_before_this_program() {
+    let minor = |version: &str| version.split('.').nth(1).unwrap().parse::<u32>().unwrap();
+    assert_eq!(
+        minor(PREVIOUS_RELEASE) + 1,
+        minor(keswick_base::version::VERSION)
+    );
 }

@@ -8,7 +8,6 @@ use keswick_state_machine::{Command, Reply, codec};
 use keswick_storage::{LogId, Member, NodeId};
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use tokio::time::Instant;
-use tonic::Code;
 use tracing::Instrument as _;
 
 use super::Dialer;
@@ -187,14 +186,6 @@ impl PeerClient for Dialer {
                     is_granted: response.granted,
                     can_reach: response.can_reach,
                 }),
-                // Older releases don't support pre-votes. Treat the pre-vote as granted, and let
-                // the real election decide.
-                Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
-                    Ok(PreVoteReply {
-                        is_granted: true,
-                        can_reach: true,
-                    })
-                }
                 Err(error) => Err(cluster_error(&error)),
             }
         })

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_wire::backup::MemberSnapshots;
-use tonic::Code;
 
 use super::Dialer;
 use super::link::{CallError, request_with_timeout};
@@ -54,13 +53,8 @@ impl Dialer {
 }
 
 fn reason(error: &CallError) -> String {
-    match error {
-        CallError::Failed(status) if status.code() == Code::Unimplemented => {
-            "its release is too old to deliver snapshots; upgrade it".to_owned()
-        }
-        error => match cluster_error(error) {
-            ClusterError::LeaderUnreachable(reason) => reason.text,
-            error => error.to_string(),
-        },
+    match cluster_error(error) {
+        ClusterError::LeaderUnreachable(reason) => reason.text,
+        error => error.to_string(),
     }
 }

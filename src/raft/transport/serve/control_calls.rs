@@ -125,10 +125,10 @@ impl ControlService for NodeServer {
             Scope::Bundle => ReportScope::Bundle,
         };
         if scope == ReportScope::Bundle {
-            // A support bundle contains this node's settings and log. From `ROOT_KEY_PROOFS_LEVEL`
-            // on, only a caller whose certificate proves that it has a root key may read them. A
+            // A support bundle contains this node's settings and log. Only a
+            // caller whose certificate proves that it has a root key may read them. A
             // policy change requires the same proof, so reuse its check.
-            self.ensure_may_change_policies(&peer, /* change_level */ None)?;
+            self.ensure_may_change_policies(&peer)?;
         }
 
         // The facts are computed from the whole state. Do that in a blocking job, so that it
@@ -203,7 +203,7 @@ impl ControlService for NodeServer {
         };
 
         if command.changes_policies() {
-            self.ensure_may_change_policies(&peer, Some(command.level()))?;
+            self.ensure_may_change_policies(&peer)?;
         }
 
         let timeout = Duration::from_millis(request.timeout_ms.into()).min(PROPOSE_TIMEOUT);

@@ -11,7 +11,6 @@ use keswick_base::log_throttle::LogThrottle;
 use keswick_base::version::VERSION;
 use keswick_state_machine::LoggedCommand;
 use keswick_state_machine::codec::CodecError;
-use keswick_state_machine::level::{Level, NAMED_ADMINS_LEVEL};
 use keswick_storage::{Entry, LogId, NodeId, TypeConfig, Vote};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -70,9 +69,8 @@ impl RaftApi {
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), Status> {
         NodeServer::ensure_sender(&request.vote, peer.node)?;
-        let policy_changes = request.entries.iter().filter_map(level_of_policy_change);
-        if let Some(level) = policy_changes.max() {
-            self.node.ensure_may_change_policies(peer, Some(level))?;
+        if request.entries.iter().any(changes_policies) {
+            self.node.ensure_may_change_policies(peer)?;
         }
         Ok(())
     }
@@ -173,13 +171,12 @@ impl RaftApi {
     }
 }
 
-/// Returns the feature level of `entry`, or `None` if it changes no policies. A command that only a
-/// newer release can read may change them.
-fn level_of_policy_change(entry: &Entry) -> Option<Level> {
+/// Returns whether `entry` changes policies. A command that only a newer release can read may.
+fn changes_policies(entry: &Entry) -> bool {
     match &entry.payload {
-        EntryPayload::Normal(LoggedCommand::Known(command)) if !command.changes_policies() => None,
-        EntryPayload::Normal(command) => Some(command.level()),
-        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        EntryPayload::Normal(LoggedCommand::Known(command)) => command.changes_policies(),
+        EntryPayload::Normal(LoggedCommand::Newer(_)) => true,
+        EntryPayload::Blank | EntryPayload::Membership(_) => false,
     }
 }
 
@@ -296,8 +293,7 @@ impl RaftService for RaftApi {
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
         let peer = self.node.raft_peer(&request)?;
         // A snapshot replaces the whole state, including the policies.
-        self.node
-            .ensure_may_change_policies(&peer, /* change_level */ None)?;
+        self.node.ensure_may_change_policies(&peer)?;
 
         let _slot = self
             .snapshot_slots
@@ -324,15 +320,8 @@ impl RaftService for RaftApi {
             vote,
             snapshot,
             is_possible_successor,
-            has_admins,
             leaders,
         } = transfer.await?;
-        // Repeat the permission check, because an empty node doesn't know the cluster's level yet.
-        // A snapshot with admin identities implies at least `NAMED_ADMINS_LEVEL`.
-        if has_admins {
-            self.node
-                .ensure_may_change_policies(&peer, Some(NAMED_ADMINS_LEVEL))?;
-        }
 
         // Refuse the snapshot if this node already rejects its sender as leader.
         self.node

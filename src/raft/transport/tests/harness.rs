@@ -11,6 +11,7 @@ use std::time::Duration;
 use keswick_base::secret::Key256;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
+use keswick_crypto::at_rest::{Keyring, RootKey};
 use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{
     DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
@@ -285,6 +286,7 @@ impl Node {
             api_address: String::new(),
         };
         let tls = ClusterTls::new(id, authorities(&[7])).expect("settings");
+        tls.prove_root_keys(&keyring(0)).expect("proven");
         let connector = Arc::new(TestAddressMapper::default());
         let dialer = Dialer::new(
             tls.clone(),
@@ -445,4 +447,9 @@ pub(crate) fn config() -> Arc<openraft::Config> {
 
 pub(super) fn rpc_timeout_ms(millis: u64) -> RPCOption {
     RPCOption::new(Duration::from_millis(millis))
+}
+
+/// Returns a keyring with one root key. Each node starts with `keyring(0)`.
+pub(super) fn keyring(seed: u8) -> Keyring {
+    Keyring::new(vec![RootKey::from_bytes(Key256::new([seed; 32]))]).expect("a keyring")
 }

@@ -1,27 +1,21 @@
 //! Tests that the join secret alone doesn't allow changing policies.
 //!
-//! All test nodes can connect to each other, as if they shared a join secret. A node has a root key
-//! only after `prove_root_keys`, which puts a proof of the key into its certificate. `keyring(1)`
-//! and `keyring(2)` hold different root keys.
+//! All test nodes can connect to each other, as if they shared a join secret. `prove_root_keys`
+//! replaces the proofs of root keys in a node's certificate.
 
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::secret::Key256;
-use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH, Keyring, RootKey};
-use keswick_state_machine::level::{NAMED_ADMINS_LEVEL, ROOT_KEY_PROOFS_LEVEL};
+use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH};
+use keswick_state_machine::level::NAMED_ADMINS_LEVEL;
 use keswick_state_machine::{AdminRecord, Command, Op, Proposal, RootKeyInfo};
 use keswick_storage::{Entry, LogId, Vote};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 
-use super::harness::{Node, form_cluster, rpc_timeout_ms, within_test_timeout};
+use super::harness::{Node, form_cluster, keyring, rpc_timeout_ms, within_test_timeout};
 use crate::peers::PeerClient as _;
-
-fn keyring(seed: u8) -> Keyring {
-    Keyring::new(vec![RootKey::from_bytes(Key256::new([seed; 32]))]).expect("a keyring")
-}
 
 fn command(ops: impl IntoIterator<Item = Op>) -> Command {
     let proposals = (1..)
@@ -50,12 +44,6 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
     let [leader, peer] = &nodes;
     leader.tls.prove_root_keys(&keyring(1)).expect("proven");
     form_cluster(&nodes).await;
-    let level = ROOT_KEY_PROOFS_LEVEL;
-    leader
-        .raft
-        .client_write(command([bootstrap(), Op::RaiseLevel { level }]).into())
-        .await
-        .expect("raised");
 
     let change = command([Op::DeletePolicy {
         name: "app".to_owned(),
@@ -72,11 +60,11 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         leader_commit: None,
     };
 
-    // The peer proves no root key, then a wrong one, then the leader's.
-    for (root_key, is_accepted) in [(None, false), (Some(2), false), (Some(1), true)] {
-        if let Some(seed) = root_key {
-            peer.tls.prove_root_keys(&keyring(seed)).expect("proven");
-        }
+    // The peer proves a wrong root key, then the leader's.
+    for (root_key, is_accepted) in [(2, false), (1, true)] {
+        peer.tls
+            .prove_root_keys(&keyring(root_key))
+            .expect("proven");
 
         let timeout = Duration::from_secs(10);
         let proposed = peer

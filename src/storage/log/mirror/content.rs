@@ -15,7 +15,6 @@ use super::{file_numbers, file_path};
 use crate::db::table::Scan;
 use crate::error::DbError;
 use crate::log::table::{parse_entry, parse_index};
-use crate::log::witness::WitnessRecord;
 use crate::types::{LogId, Vote};
 
 /// Why a mirror may lack the node's latest changes.
@@ -143,33 +142,6 @@ impl MirrorContent {
             Record::Entry(found_index, encoded) if found_index == index => Some(encoded.to_vec()),
             _ => None,
         }
-    }
-
-    /// Returns whether an older release, which writes no mirror, has used the directory. The mirror
-    /// is then missing or outdated.
-    ///
-    /// `witness` has the node's latest vote and last log ID, which older releases record too. A
-    /// mirror that lacks either is outdated. `purged` is the last entry that was purged from the
-    /// log.
-    pub(crate) fn shows_older_release(
-        &self,
-        witness: WitnessRecord,
-        purged: Option<LogId>,
-    ) -> bool {
-        match self.doubt {
-            Some(Doubt::NoMirror) => return true,
-            // Such a mirror can lack entries even if no older release has run.
-            Some(Doubt::Corrupted | Doubt::Rebooted) => return false,
-            None => {}
-        }
-
-        // In the comparisons of `Option`s, `None` is older than any log ID or vote.
-        let lacks_last_entry = witness.last.is_some_and(|last| {
-            let is_purged = Some(last) <= purged;
-            !is_purged && !self.entries.contains_key(&last.index)
-        });
-        let lacks_vote = self.vote < witness.vote;
-        lacks_last_entry || lacks_vote
     }
 
     /// Checks that the entries that both the database's `log` and the mirror have are equal.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs the package in the file $1, or prints `unchanged` if its program is installed. $2 is the oldest release that opens the data.
+# Installs the package in the file $1, or prints `unchanged` if its program is installed. $2 is the oldest release that it may have.
 set -eu
 
 case $1 in

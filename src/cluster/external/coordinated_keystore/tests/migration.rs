@@ -11,7 +11,6 @@ use keswick_base::tasks::task;
 use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
 use keswick_keystore::testing::memory::Rotate as _;
 use keswick_raft::request_id;
-use keswick_state_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use keswick_state_machine::{KeyLocation, MigrationStep};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -207,7 +206,6 @@ async fn keeps_the_contract_in_every_key_location() {
         for migrates in [false, true] {
             let make = async || {
                 let fixture = MigrationFixture::new(into_cluster);
-                test_samples::raise_level(fixture.leader_node()).await;
                 if migrates {
                     begin(fixture.leader_node(), into_cluster).await;
                 }
@@ -226,10 +224,6 @@ async fn keeps_the_contract_in_every_key_location() {
 #[tokio::test(start_paused = true)]
 async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() {
     let fixture = MigrationFixture::with_keys_in_cluster();
-    let level = KEY_VERSIONS_LEVEL;
-    propose(fixture.leader_node(), Op::RaiseLevel { level })
-        .await
-        .expect("raised");
     let (store, name) = (fixture.leader_store(), KeyName::parse("k").expect("a name"));
     store.create(name, value(b"value")).await.expect("created");
 
@@ -257,10 +251,6 @@ async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() 
 #[tokio::test(start_paused = true)]
 async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() {
     let fixture = MigrationFixture::with_keys_in_cluster();
-    let level = KEPT_AFTER_MIGRATION_LEVEL;
-    propose(fixture.leader_node(), Op::RaiseLevel { level })
-        .await
-        .expect("raised");
     let store = fixture.leader_store();
     let keys = ["before", "during", "lost", "rotated"];
     for key in keys {
@@ -723,10 +713,6 @@ async fn a_missing_version_is_read_from_the_current_key_location() {
     fixture.follower_node().set_lag(true);
     end_with_cut_over(fixture.leader_node()).await;
     until(|| key_location(fixture.leader_node()) == KeyLocation::InCluster).await;
-    let level = KEY_VERSIONS_LEVEL;
-    propose(fixture.leader_node(), Op::RaiseLevel { level })
-        .await
-        .expect("raised");
     let rotated = leader.rotate(name("k"), value(b"2")).await;
     assert_eq!(rotated.expect("rotated"), 2);
 

@@ -87,13 +87,14 @@ struct Applied {
 }
 
 impl Cluster {
-    /// Creates a cluster whose log starts with `bootstrap_op`.
+    /// Creates a cluster whose log starts with `bootstrap_op` and the feature level.
     pub(super) fn new(bootstrap_op: Op, random: Random, delay: Duration) -> Arc<Self> {
-        let (request_id, op) = (1, bootstrap_op);
-        let bootstrap_op = Proposal { request_id, op };
+        let level = keswick_state_machine::level::supported();
+        let log = [(1, bootstrap_op), (2, Op::RaiseLevel { level })]
+            .map(|(request_id, op)| Proposal { request_id, op });
         Arc::new(Self {
-            log: Mutex::new(vec![bootstrap_op]),
-            committed: watch::Sender::new(1),
+            committed: watch::Sender::new(log.len()),
+            log: Mutex::new(log.into()),
             has_quorum: watch::Sender::new(true),
             is_refused: AtomicBool::new(false),
             random,

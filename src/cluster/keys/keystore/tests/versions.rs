@@ -14,21 +14,9 @@ fn value(text: &str) -> SecretBytes {
     SecretBytes::new(text.into())
 }
 
-/// Rotates `key`, retrying until the cluster has reached the required feature level after its first
-/// start.
 async fn rotate(store: &SingleNodeCluster, key: &str, text: &str) -> u32 {
-    let deadline = Instant::now() + polling::WAIT_TIMEOUT;
-    loop {
-        match store.store.rotate(name(key), value(text)).await {
-            Ok(number) => return number,
-            Err(StoreError::Unsupported { source, .. }) if Instant::now() < deadline => {
-                let message = source.to_string();
-                assert!(message.contains("release 0.3.0 or newer"), "{message}");
-                tokio::task::yield_now().await;
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
+    let rotated = store.store.rotate(name(key), value(text)).await;
+    rotated.expect("rotated")
 }
 
 async fn get_all_versions(store: &SingleNodeCluster, key: &str) -> StoredKey {

@@ -4,8 +4,6 @@
 //! that has been made part of another key of the same name, which then also decrypts its
 //! ciphertexts.
 
-use keswick_state_machine::level::KEY_MERGES_LEVEL;
-
 /// Reason why a merge skips all or part of a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum MergeConflict {
@@ -37,13 +35,6 @@ pub enum MergeConflict {
          all verifiers have the cluster's public keys"
     )]
     OtherSigningVersion,
-    /// The change needs a higher feature level.
-    #[error(
-        "removed keys, and keys that have a schedule, added keys or disabled parts, can be merged \
-         only from feature level {KEY_MERGES_LEVEL} on; update all members, run 'kes cluster \
-         upgrade', and merge the snapshot again"
-    )]
-    LevelTooLow,
     /// The key is active in the snapshot, but the cluster has removed it and reused its name for
     /// another key.
     #[error(

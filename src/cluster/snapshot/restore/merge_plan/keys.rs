@@ -16,7 +16,6 @@
 use std::collections::BTreeSet;
 
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_state_machine::level::REMOVED_KEY_RULES_LEVEL;
 use keswick_state_machine::{
     KeyAttributes, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, RequestId, State,
     VersionRecord, VersionStage,
@@ -347,24 +346,13 @@ impl Planner<'_> {
     }
 
     /// Returns whether `AddVersion` can store the version `number`: `counterpart` is the current
-    /// key, `number` comes after all its versions, and the cluster awaits no merge. That is
-    /// preferred, because `MergeVersion` needs a higher *feature level*, which a cluster reaches
-    /// only when all members run a newer release.
+    /// key, `number` comes after all its versions, and the cluster awaits no merge.
     fn can_append_version(&self, counterpart: &Entry, number: u32) -> bool {
         let cluster = self.sides.cluster.state;
-        let is_above_existing_versions = if cluster.level() >= REMOVED_KEY_RULES_LEVEL {
-            // From this level on, the versions of the key's parts count too. `None` means that the
-            // name has no current key.
-            cluster
-                .next_version(self.sides.name)
-                .is_none_or(|next| number >= next)
-        } else {
-            counterpart
-                .key
-                .versions
-                .last()
-                .is_none_or(|(highest, _)| number > *highest)
-        };
+        // The versions of the key's parts count too. `None` means that the name has no current key.
+        let is_above_existing_versions = cluster
+            .next_version(self.sides.name)
+            .is_none_or(|next| number >= next);
         counterpart.is_current() && is_above_existing_versions && !self.accepts_only_merge_ops()
     }
 

@@ -14,10 +14,10 @@ use keswick_crypto::aws_secret_record::{Salts, name_of};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::secret_value::SecretValue;
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_state_machine::level::{KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL};
+use keswick_state_machine::level::supported;
 use keswick_state_machine::{
-    Command, KeyKind, KeyRecord, Level, MergedRecord, Outcome, Proposal, Rejection, RemovedStage,
-    Sealed, SealedVersion, SettingChange, VersionChange, VersionRecord, VersionStage, WholeKey,
+    Command, KeyKind, KeyRecord, MergedRecord, Outcome, Proposal, Rejection, RemovedStage, Sealed,
+    SealedVersion, SettingChange, VersionChange, VersionRecord, VersionStage, WholeKey,
 };
 
 use super::sides::Entry;
@@ -56,12 +56,12 @@ fn seals() -> RecordSealer {
 
 impl TestCluster {
     /// Returns an empty cluster with the root key `root`, which also makes its request IDs unique.
-    fn new(root: u8, level: Level) -> Self {
+    fn new(root: u8) -> Self {
         let mut site = Self {
             state: test_samples::bootstrapped(&test_samples::record_sealer(&[root])),
             last_request: RequestId::from(root) << 32,
         };
-        site.apply(Op::RaiseLevel { level });
+        site.apply(Op::RaiseLevel { level: supported() });
         site
     }
 
@@ -288,7 +288,7 @@ fn names(names: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn only_missing_keys_are_created() {
-    let mut snapshot = TestCluster::new(1, 0);
+    let mut snapshot = TestCluster::new(1);
     for name in ["same", "other", "deleted"] {
         snapshot.create(name);
     }
@@ -320,7 +320,7 @@ fn only_missing_keys_are_created() {
 /// new ID.
 #[test]
 fn a_key_that_was_migrated_out_and_back_is_no_conflict() {
-    let mut cluster = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut cluster = TestCluster::new(1);
     let value = KeyVersion::generate_encoded("").expect("a key");
     cluster.create_with("k", &value);
     let snapshot = cluster.fork();
@@ -335,21 +335,17 @@ fn a_key_that_was_migrated_out_and_back_is_no_conflict() {
 
 #[test]
 fn a_merged_version_is_activated_only_by_a_later_plan() {
-    let mut snapshot = TestCluster::new(1, KEY_VERSIONS_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("behind");
-    snapshot.create("rotated");
     let mut cluster = snapshot.fork();
-    for name in ["behind", "behind", "rotated"] {
-        snapshot.rotate(name);
-    }
-    cluster.rotate("rotated");
+    snapshot.rotate("behind");
+    snapshot.rotate("behind");
     for step in cluster.plan(&snapshot, "behind").steps {
         cluster.propose(step.request_id, step.op);
     }
     assert_eq!(cluster.state.encrypting_version("behind"), 1);
     let report = cluster.merge(&snapshot);
     assert_eq!(report.missing, names(&["behind"]));
-    assert_eq!(report.conflicts, names(&["rotated"]));
     assert_eq!(
         cluster.decrypted_keys("behind"),
         snapshot.decrypted_keys("behind")
@@ -358,7 +354,7 @@ fn a_merged_version_is_activated_only_by_a_later_plan() {
 
 #[test]
 fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     // Each key is named after the state that it will have in the cluster.
     for name in ["enabled", "disabled", "removed"] {
         snapshot.create(name);
@@ -390,13 +386,13 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
 
 #[test]
 fn a_key_is_recognized_after_its_first_version_was_erased() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
 
     // A migration gives the key another ID.
-    let mut migrated = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let mut migrated = TestCluster::new(2);
     migrated.create_with("key", &snapshot.first_version_value("key"));
-    let mut other = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let mut other = TestCluster::new(2);
     other.create("key");
 
     let behind = snapshot.fork();
@@ -422,7 +418,7 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
 
 #[test]
 fn a_version_that_the_cluster_has_removed_or_erased_counts_as_deleted() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     snapshot.rotate("key");
     snapshot.rotate("key");
@@ -446,12 +442,12 @@ fn a_version_that_the_cluster_has_removed_or_erased_counts_as_deleted() {
 
 #[test]
 fn an_added_key_is_merged_or_reported() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     let first = snapshot.remove("key");
     snapshot.create("key");
     let mut before_add = snapshot.fork();
-    let mut without_first = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let mut without_first = TestCluster::new(2);
     without_first.create_with("key", &snapshot.first_version_value("key"));
     snapshot.add("key", first);
 
@@ -480,7 +476,7 @@ fn an_added_key_is_merged_or_reported() {
 
 #[test]
 fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_decrypt() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     let mut cluster = snapshot.fork();
     let first = cluster.remove("key");
@@ -509,7 +505,7 @@ fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_dec
 /// version 2.
 #[test]
 fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     let mut cluster = snapshot.fork();
     snapshot.rotate("key");
@@ -536,7 +532,7 @@ fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
 
 #[test]
 fn a_comparison_distinguishes_lost_keys_from_deleted_keys() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     let mut cluster = snapshot.fork();
     // Fork twice, so that the request IDs differ from those of `cluster`.
@@ -552,44 +548,12 @@ fn a_comparison_distinguishes_lost_keys_from_deleted_keys() {
 }
 
 #[test]
-fn keys_that_need_level_3_are_left_out_below_it() {
-    let mut snapshot = TestCluster::new(1, KEY_VERSIONS_LEVEL);
-    for name in ["rotated", "disabled", "first-disabled", "removed"] {
-        snapshot.create(name);
-        snapshot.rotate(name);
-    }
-    snapshot.set("disabled", SettingChange::Disable);
-    snapshot.withdraw_version("first-disabled", 1, Withdrawal::Disabled);
-    snapshot.remove("removed");
-
-    let mut cluster = TestCluster::new(2, KEY_VERSIONS_LEVEL);
-    let expected = MergeReport {
-        missing: names(&["rotated"]),
-        conflicts: names(&["disabled", "first-disabled", "removed"]),
-        reasons: [MergeConflict::LevelTooLow].into(),
-        has_lost_keys: true,
-        ..MergeReport::default()
-    };
-    assert_eq!(cluster.merge(&snapshot), expected);
-    assert_eq!(cluster.state.key_names(), ["rotated"].into());
-
-    cluster.apply(Op::RaiseLevel {
-        level: KEY_MERGES_LEVEL,
-    });
-    let report = cluster.merge(&snapshot);
-    assert_eq!(
-        (report.missing.len(), report.removed),
-        (2, names(&["removed"]))
-    );
-}
-
-#[test]
 fn a_merged_key_that_was_purged_does_not_return() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     let in_use = snapshot.fork();
     let id = snapshot.remove("key");
-    let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let mut cluster = TestCluster::new(2);
     let late_op = cluster.plan(&snapshot, "key").steps.remove(0).op;
     cluster.merge(&snapshot);
     cluster.purge("key", id);
@@ -604,9 +568,9 @@ fn a_merged_key_that_was_purged_does_not_return() {
 
 #[test]
 fn a_key_whose_merge_lost_a_race_for_its_name_can_be_merged_later() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
-    let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let mut cluster = TestCluster::new(2);
     let step = cluster.plan(&snapshot, "key").steps.remove(0);
     cluster.create("key");
     let outcome = cluster.propose(step.request_id, step.op);
@@ -620,12 +584,12 @@ fn a_key_whose_merge_lost_a_race_for_its_name_can_be_merged_later() {
 
 #[test]
 fn a_rejected_step_changes_nothing() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     let first = snapshot.remove("key");
     snapshot.create("key");
     snapshot.add("key", first);
-    let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let mut cluster = TestCluster::new(2);
     let mut op = cluster.plan(&snapshot, "key").steps.remove(0).op;
     let Op::MergeKeys { keys, .. } = &mut op else {
         panic!("{op:?}");
@@ -644,10 +608,7 @@ fn a_rejected_step_changes_nothing() {
 
 #[test]
 fn removed_keys_beyond_the_limit_are_reported_and_displace_none() {
-    let (mut snapshot, mut cluster) = (
-        TestCluster::new(1, KEY_MERGES_LEVEL),
-        TestCluster::new(2, KEY_MERGES_LEVEL),
-    );
+    let (mut snapshot, mut cluster) = (TestCluster::new(1), TestCluster::new(2));
     for (site, count) in [(&mut snapshot, 2), (&mut cluster, KEY_REMOVED_MAX - 1)] {
         for _ in 0..count {
             site.create("key");
@@ -665,10 +626,7 @@ fn removed_keys_beyond_the_limit_are_reported_and_displace_none() {
 
 #[test]
 fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
-    let (mut snapshot, mut cluster) = (
-        TestCluster::new(1, KEY_MERGES_LEVEL),
-        TestCluster::new(2, KEY_MERGES_LEVEL),
-    );
+    let (mut snapshot, mut cluster) = (TestCluster::new(1), TestCluster::new(2));
     (0..100).for_each(|hour| cluster.apply(Op::PassHour { hour }));
     snapshot.create("key");
     snapshot.set("key", SettingChange::RotateEvery(20));
@@ -699,7 +657,7 @@ fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster(
         let value = KeyVersion::generate_encoded(&Salts::INITIAL.to_creator());
         cluster.create_with(&name_of("clients", number), &value.expect("a key"));
     };
-    let [mut cluster, mut unrelated] = [1, 2].map(|root| TestCluster::new(root, KEY_MERGES_LEVEL));
+    let [mut cluster, mut unrelated] = [1, 2].map(TestCluster::new);
     cluster.create("clients");
     unrelated.create("clients");
     let mut snapshot = cluster.fork();
@@ -721,7 +679,7 @@ fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster(
 
 #[test]
 fn a_snapshot_stays_needed_for_a_conflicting_version_of_an_added_key() {
-    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create("key");
     let mut cluster = snapshot.fork();
     let first = cluster.id("key");
@@ -748,7 +706,7 @@ fn a_snapshot_stays_needed_for_a_conflicting_version_of_an_added_key() {
 fn a_snapshot_stays_needed_for_a_conflicting_version_of_a_restorable_secret() {
     let (name, origin) = ("/mount/secret", [0; 16]);
     let value = |json| SecretValue { origin, json }.encode();
-    let mut snapshot = TestCluster::new(1, keswick_state_machine::level::SECRETS_LEVEL);
+    let mut snapshot = TestCluster::new(1);
     snapshot.create_of_kind(name, KeyKind::Secret, &value("1"));
     let mut cluster = snapshot.fork();
     snapshot.add_version(name, &value("2"));

@@ -167,6 +167,14 @@ fn installations_and_upgrades_need_a_package() {
             expected: "refused: run deploy.yml first",
         },
         Case {
+            name: "an upgrade from before the previous release",
+            change: |cluster| {
+                cluster.request.job = Job::Upgrade;
+                cluster.status.members[1].version = "0.9.0".to_owned();
+            },
+            expected: "one at a time: node2. Save a snapshot",
+        },
+        Case {
             name: "an upgrade ignores edited files",
             change: |cluster| {
                 cluster.request.job = Job::Upgrade;

@@ -29,7 +29,6 @@ impl MigrationFixture {
     /// `final_step`. If that step is `Copying`, a damaged key keeps the migration from completing.
     async fn with_copied_keys(final_step: MigrationStep) -> Self {
         let fixture = Self::with_external_keys();
-        test_samples::raise_level(fixture.leader_node()).await;
         fixture.external.allow_recreated_values();
         for key in KEYS {
             fixture.put(key, value(key.as_bytes())).await;

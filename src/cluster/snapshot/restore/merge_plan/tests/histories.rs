@@ -1,7 +1,6 @@
 //! Random histories of one name, in a snapshot and in a cluster that have diverged.
 
 use keswick_crypto::signing::{SigningKeyType, SigningKeyVersion};
-use keswick_state_machine::level::SECRETS_LEVEL;
 use keswick_state_machine::{KeyEdit, SiteChange};
 use proptest::prelude::*;
 
@@ -39,7 +38,6 @@ enum Action {
 #[derive(Clone, Debug)]
 pub(super) struct Histories {
     pub(super) kind: KeyKind,
-    level: Level,
     /// Whether a second site has taken the cluster over, so that only a merge can add keys.
     is_takeover: bool,
     /// Actions from before the two sides diverged.
@@ -77,18 +75,16 @@ fn actions(count_max: usize) -> impl Strategy<Value = Vec<Action>> {
 }
 
 pub(super) fn histories() -> impl Strategy<Value = Histories> {
-    let setting = prop::sample::select(vec![
-        (KeyKind::Encryption, KEY_MERGES_LEVEL),
-        (KeyKind::Encryption, SECRETS_LEVEL),
-        (KeyKind::Signing(SigningKeyType::Ed25519), SECRETS_LEVEL),
-        (KeyKind::Secret, SECRETS_LEVEL),
+    let kind = prop::sample::select(vec![
+        KeyKind::Encryption,
+        KeyKind::Signing(SigningKeyType::Ed25519),
+        KeyKind::Secret,
     ]);
-    let parts = (setting, any::<bool>(), actions(20), actions(10), actions(5));
+    let parts = (kind, any::<bool>(), actions(20), actions(10), actions(5));
     parts.prop_map(
-        |((kind, level), is_takeover, shared, only_snapshot, only_cluster)| Histories {
+        |(kind, is_takeover, shared, only_snapshot, only_cluster)| Histories {
             kind,
-            level,
-            is_takeover: is_takeover && level == SECRETS_LEVEL,
+            is_takeover,
             shared,
             only_snapshot,
             only_cluster,
@@ -106,7 +102,7 @@ impl Histories {
 
     /// Returns the snapshot and the cluster.
     pub(super) fn states(&self) -> (TestCluster, TestCluster) {
-        let mut snapshot = TestCluster::new(1, self.level);
+        let mut snapshot = TestCluster::new(1);
         self.perform_all(&mut snapshot, &self.shared);
 
         let mut cluster = snapshot.fork();
@@ -117,7 +113,7 @@ impl Histories {
 
     /// Returns a cluster with another root key and without keys.
     pub(super) fn empty_cluster(&self) -> TestCluster {
-        self.before_merge(TestCluster::new(2, self.level))
+        self.before_merge(TestCluster::new(2))
     }
 
     fn before_merge(&self, mut cluster: TestCluster) -> TestCluster {
