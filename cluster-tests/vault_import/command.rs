@@ -154,6 +154,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
     node.kes_ok("key create k");
     node.kes_ok("key rm k");
     assert_import(node, &bao, "--make-exportable", 0, &["k: copied"]);
+    node.kes_ok("key restore --as unrelated k");
 
     let edge = start_edge_server(node);
     for port in [node.port, edge.port] {
