@@ -393,7 +393,7 @@ async fn old_data_is_served_once_a_lost_member_is_removed() {
     until_level(&cluster, OWN).await;
 }
 
-/// The raise would rule out the way back, and clients would be told that the newest keys don't exist.
+/// The raise would rule out the way back, and clients would get 404 for the newest keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_data_is_not_served_while_a_member_has_entries_that_the_others_have_lost() {
     let mut cluster = Cluster::prepare(3);

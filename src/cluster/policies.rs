@@ -173,8 +173,8 @@ impl PolicyAdmin {
     ///
     /// # Errors
     ///
-    /// [`PolicyChangeError`] if the name or the identity is already in use, the feature level is
-    /// too low, or the change is not committed.
+    /// [`PolicyChangeError`] if the name or the identity is already in use, or the change is not
+    /// committed.
     pub async fn add_admin(
         &self,
         name: &str,

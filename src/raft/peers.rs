@@ -101,8 +101,7 @@ pub(crate) struct NodeDescription {
     pub memory_limit: Option<u64>,
     /// Whether the node serves no keys because it knows that it was removed or excluded.
     pub has_left: bool,
-    /// Whether the node has had contact with a quorum within its election timeout. False for
-    /// releases before 0.6.
+    /// Whether the node has had contact with a quorum within its election timeout.
     pub has_quorum: bool,
     /// ID of the node's process, if reported.
     pub process_id: Option<ProcessId>,

@@ -1,8 +1,7 @@
 //! Changes the descriptions, tags, aliases and deletion protection of the keys in the cluster.
 //!
-//! Each change first catches up with the leader, and checks that the cluster's feature level
-//! supports attributes. A change that makes the state larger also checks that the members have
-//! enough memory.
+//! Each change first catches up with the leader. A change that makes the state larger also checks
+//! that the members have enough memory.
 
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;

@@ -25,7 +25,7 @@ impl<R: Replica> RaftKeyStore<R> {
     ///
     /// # Errors
     ///
-    /// [`StoreError`] if the feature level is too low, or the request can't be committed.
+    /// [`StoreError`] if the request can't be committed.
     pub async fn erase_deleted_keys(&self) -> Result<ErasureSummary, StoreError> {
         self.propose_change(Op::EraseDeletedKeys).await?;
         let state = self.raft.with_state(State::clone);

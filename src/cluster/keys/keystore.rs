@@ -11,9 +11,6 @@
 //! can also be *added* to the current key of the same name, which then decrypts its ciphertexts
 //! too.
 //!
-//! The *feature level* is a number in the replicated state that says which operations the cluster
-//! may use. It is raised only when all members run a release that can read those operations.
-//!
 //! If a site (data center) is lost, a second site can *take over* the cluster. It may lack the
 //! newest keys until an operator *merges* the data of the lost site into it.
 

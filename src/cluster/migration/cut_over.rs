@@ -219,7 +219,7 @@ async fn propose_cut_over(
 
 /// Chooses the operation that ends `migration`:
 ///
-/// * `CutOver`, if the cluster has the feature level and the space to keep its former keys.
+/// * `CutOver`, if the cluster has the space to keep its former keys.
 /// * Otherwise `EndMigration` for a migration into the cluster, which deletes no keys.
 /// * Otherwise `EndMigration` only with `force`, because it deletes the cluster's keys for good.
 fn cut_over_op(state: &State, migration: Migration, force: bool) -> Result<Op, CutOverError> {

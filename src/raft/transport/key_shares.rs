@@ -108,8 +108,8 @@ impl SealedServer {
 
 /// Service that rejects every call because the node is sealed.
 ///
-/// It must not return "unimplemented". A node that requests a pre-vote (trial election) would take
-/// that for an older release without pre-votes, and count the pre-vote as granted.
+/// It must not return "unimplemented". If a node of the previous release requests a pre-vote (trial
+/// election), it would count that response as a granted pre-vote.
 #[derive(Clone)]
 struct SealedFallback;
 

@@ -7,9 +7,8 @@
 //! A *disaster recovery* continues a cluster without its lost members, and *excludes* them for
 //! good. A *revocation* is an operation that takes rights away, such as the deletion of a policy.
 //!
-//! The cluster's *feature level* decides which formats and rules its nodes use. It is raised after
-//! all nodes have been upgraded. A *join secret* admits a node to the cluster without giving it the
-//! root key, which encrypts the stored keys.
+//! A *join secret* admits a node to the cluster without giving it the root key, which encrypts the
+//! stored keys.
 
 mod control_calls;
 mod raft_calls;
