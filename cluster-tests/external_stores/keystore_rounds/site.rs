@@ -95,6 +95,12 @@ impl Keystore {
         })
     }
 
+    /// Deletes the value of an entry, whose history still occupies the name.
+    pub(super) fn soft_delete(&self, prefix: &str, name: &str) {
+        let path = format!("kv/data/{prefix}/{name}");
+        self.active().root_request("DELETE", &path, &Value::Null);
+    }
+
     pub(super) fn remove(&self, prefix: &str, name: &str) {
         let path = format!("kv/metadata/{prefix}/{name}");
         self.active().root_request("DELETE", &path, &Value::Null);

@@ -21,6 +21,15 @@ pub(super) async fn play(site: &mut Site<'_>) {
     site.keystore.remove(&ours, "retired");
     roll_back_without(site, "retired").await;
 
+    // A deleted entry blocks the restore, which must not report that the kept key doesn't exist.
+    site.keystore.put(&ours, "retired", &value);
+    site.keystore.soft_delete(&ours, "retired");
+    wait_for("the cause", WAIT_TIMEOUT, || {
+        let error = site.cluster.nodes[0].kes_error("key restore retired");
+        error.contains("has a deleted entry").then_some(())
+    });
+    site.keystore.remove(&ours, "retired");
+
     site.command(0, &["key", "restore", "retired"], Some("already exists"))
         .await;
     assert_eq!(site.keystore.get(&ours, "retired"), value);

@@ -68,22 +68,23 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
         // Let the keystore's primary server confirm the value, because a replica may be outdated.
         let must_be_definitive = true;
-        match self.create_claimed(new_name, value.clone()).await {
+        let created = match self.create_claimed(new_name, value.clone()).await {
             Err(StoreError::Exists) => match self.read(new_name, must_be_definitive).await {
                 // The key already exists with this value, so a repeated restore succeeds.
-                Ok(existing) if existing == value => {}
-                Ok(_) => return Err(StoreError::Exists),
-                Err(StoreError::NotFound) => {
-                    return Err(StoreError::Refused(
-                        "the keystore has a deleted entry with this name; remove that entry \
-                         there, or restore the key under another name with --as"
-                            .to_owned(),
-                    ));
-                }
-                Err(error) => return Err(error),
+                Ok(existing) if existing == value => Ok(()),
+                Ok(_) => Err(StoreError::Exists),
+                Err(error) => Err(error),
             },
-            result => result?,
+            result => result,
+        };
+
+        match created {
+            Err(StoreError::Deleted { .. }) => Err(StoreError::Refused(
+                "the keystore has a deleted entry with this name; undelete or remove that entry \
+                 there, or restore the key under another name with --as"
+                    .to_owned(),
+            )),
+            result => result.map(|()| ChangeOutcome::default()),
         }
-        Ok(ChangeOutcome::default())
     }
 }
