@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{Metrics, MetricsSnapshot, otlp};
 use crate::limits::EXPORT_FLUSH_TIMEOUT;
-use crate::otlp::{ExportFailureLog, ExportSettings, ExportSettingsError, MetricsClient};
+use crate::otlp::{ExportFailureLog, ExportSettings, ExportSettingsError, OtlpClient};
 
 /// Destination and interval of the metrics export.
 #[derive(Clone, PartialEq)]
@@ -50,7 +50,7 @@ impl MetricExport {
     ) -> Result<Self, ExportSettingsError> {
         let client = {
             let _entered = runtime.enter();
-            MetricsClient::new(&settings.export)?
+            OtlpClient::new(&settings.export)?
         };
 
         let (stop_sender, stop_receiver) = watch::channel(false);
@@ -92,7 +92,7 @@ impl MetricExport {
 }
 
 struct Export<T> {
-    client: MetricsClient,
+    client: OtlpClient,
     export_timeout: Duration,
     resource: Vec<(String, String)>,
     started_at: Timestamp,
@@ -129,7 +129,7 @@ impl<T: Fn() -> MetricsSnapshot> Export<T> {
             otlp::export_request(&(self.take_snapshot)(), &self.resource, time_range)
         };
 
-        let result = match timeout(self.export_timeout, self.client.send(message)).await {
+        let result = match timeout(self.export_timeout, self.client.send_metrics(message)).await {
             Ok(result) => result,
             Err(_elapsed) => Err(format!("no answer within {:?}", self.export_timeout)),
         };

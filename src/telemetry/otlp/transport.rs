@@ -14,7 +14,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use super::{ExportSettings, ExportSettingsError};
 
 /// Returns the headers to send with each request.
-pub(crate) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
+pub(super) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
     settings
         .headers
         .iter()
@@ -30,7 +30,7 @@ pub(crate) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
 
 /// Builds a client with `build`, and builds it again when the file with the trusted CA certificates
 /// has changed.
-pub(crate) fn renewing_client<T: Clone + 'static>(
+pub(super) fn renewing_client<T: Clone + 'static>(
     settings: &ExportSettings,
     build: fn(&ExportSettings) -> Result<T, String>,
 ) -> Result<Reloaded<T>, ExportSettingsError> {
@@ -62,7 +62,7 @@ fn tls_config(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, Stri
 }
 
 /// Builds a gRPC channel that connects when it is first used.
-pub(crate) fn grpc_channel(settings: &ExportSettings) -> Result<Channel, String> {
+pub(super) fn grpc_channel(settings: &ExportSettings) -> Result<Channel, String> {
     let mut endpoint = Endpoint::from_shared(settings.endpoint.clone())
         .map_err(|error| error.to_string())?
         .connect_timeout(settings.timeout)
@@ -91,7 +91,7 @@ async fn connect(uri: Uri, security: Security) -> io::Result<TokioIo<TcpStream>>
 }
 
 /// Builds an HTTP client that follows no redirects and uses no proxy.
-pub(crate) fn http_client(settings: &ExportSettings) -> Result<reqwest::Client, String> {
+pub(super) fn http_client(settings: &ExportSettings) -> Result<reqwest::Client, String> {
     let security = Security::of_url(&settings.endpoint);
     let mut client = reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())

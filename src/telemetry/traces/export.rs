@@ -9,7 +9,7 @@ use std::time::Duration;
 use keswick_base::tasks::task;
 use opentelemetry::Context;
 use opentelemetry_sdk::error::OTelSdkResult;
-use opentelemetry_sdk::trace::{Span, SpanData, SpanExporter as _, SpanProcessor};
+use opentelemetry_sdk::trace::{Span, SpanData, SpanProcessor};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -235,12 +235,9 @@ impl Export {
             return;
         }
 
-        let exporter = self.exporter.client.current();
-        let result = match timeout(self.export_timeout, exporter.export(batch)).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_elapsed) => Err(format!("no answer within {:?}", self.export_timeout)),
-        };
+        let result = timeout(self.export_timeout, self.exporter.export(batch))
+            .await
+            .unwrap_or_else(|_elapsed| Err(format!("no answer within {:?}", self.export_timeout)));
 
         match result {
             Ok(()) => {
@@ -251,7 +248,7 @@ impl Export {
             Err(reason) => {
                 self.counters.drop_spans(spans);
                 self.failures
-                    .record_failure(spans, &reason, &self.exporter.endpoint);
+                    .record_failure(spans, &reason, self.exporter.client.endpoint());
             }
         }
     }

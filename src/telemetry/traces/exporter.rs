@@ -1,78 +1,42 @@
-//! Builds the OTLP exporter for spans.
+//! Encodes spans, and sends them to an OTLP receiver.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
-use keswick_base::os::watched_files::Reloaded;
 use opentelemetry::KeyValue;
-use opentelemetry_otlp::tonic_types::metadata::MetadataMap;
-use opentelemetry_otlp::{
-    SpanExporter, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _,
-};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::transform::common::tonic::ResourceAttributesWithSchema;
+use opentelemetry_proto::transform::trace::tonic::group_spans_by_resource_and_scope;
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::SpanExporter as _;
+use opentelemetry_sdk::trace::SpanData;
 
-use crate::otlp::{
-    ExportSettings, ExportSettingsError, Protocol, grpc_channel, headers, http_client,
-    renewing_client,
-};
+use crate::otlp::{ExportSettings, ExportSettingsError, OtlpClient};
 
-/// A span exporter, and its endpoint for log messages.
+/// Sends the spans of this process to one receiver.
 pub(super) struct Exporter {
-    pub(super) client: Reloaded<Arc<SpanExporter>>,
-    pub(super) endpoint: String,
+    pub(super) client: OtlpClient,
+    /// Attributes that describe this process.
+    resource: ResourceAttributesWithSchema,
 }
 
-/// Builds an exporter without connecting. Must be called within a Tokio runtime.
-pub(super) fn build(settings: &ExportSettings) -> Result<Exporter, ExportSettingsError> {
-    Ok(Exporter {
-        client: renewing_client(settings, span_exporter)?,
-        endpoint: settings.endpoint.clone(),
-    })
-}
-
-fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String> {
-    let mut exporter = match settings.protocol {
-        Protocol::Grpc => grpc_exporter(settings),
-        Protocol::Http => http_exporter(settings),
-    }?;
-
-    let attributes = settings
-        .resource
-        .iter()
-        .map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
-    exporter.set_resource(
-        &Resource::builder_empty()
+impl Exporter {
+    /// Creates an exporter without connecting. Must be called within a Tokio runtime.
+    pub(super) fn new(settings: &ExportSettings) -> Result<Self, ExportSettingsError> {
+        let attributes = settings
+            .resource
+            .iter()
+            .map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
+        let resource = Resource::builder_empty()
             .with_attributes(attributes)
-            .build(),
-    );
+            .build();
 
-    Ok(Arc::new(exporter))
-}
+        Ok(Self {
+            client: OtlpClient::new(settings)?,
+            resource: (&resource).into(),
+        })
+    }
 
-fn grpc_exporter(settings: &ExportSettings) -> Result<SpanExporter, String> {
-    SpanExporter::builder()
-        .with_tonic()
-        .with_channel(grpc_channel(settings)?)
-        .with_endpoint(&settings.endpoint)
-        .with_timeout(settings.timeout)
-        .with_metadata(MetadataMap::from_headers(headers(settings)?))
-        .build()
-        .map_err(|error| error.to_string())
-}
-
-fn http_exporter(settings: &ExportSettings) -> Result<SpanExporter, String> {
-    let headers = settings
-        .headers
-        .iter()
-        .map(|(name, value)| (name.clone(), value.expose().to_owned()));
-    SpanExporter::builder()
-        .with_http()
-        .with_http_client(http_client(settings)?)
-        .with_protocol(opentelemetry_otlp::Protocol::HttpBinary)
-        .with_endpoint(&settings.endpoint)
-        .with_timeout(settings.timeout)
-        .with_headers(headers.collect::<HashMap<_, _>>())
-        .build()
-        .map_err(|error| error.to_string())
+    /// Sends `spans`. The caller must apply a timeout.
+    pub(super) async fn export(&self, spans: Vec<SpanData>) -> Result<(), String> {
+        let resource_spans = group_spans_by_resource_and_scope(spans, &self.resource);
+        let message = ExportTraceServiceRequest { resource_spans };
+        self.client.send_spans(message).await
+    }
 }

@@ -133,7 +133,7 @@ impl TracingState {
 
         let exporter = {
             let _entered = runtime.enter();
-            exporter::build(&settings.export)?
+            exporter::Exporter::new(&settings.export)?
         };
         let timeout = settings.export.timeout;
         let worker = Worker::start(&self.0.queue, exporter, timeout, runtime);

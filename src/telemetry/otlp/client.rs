@@ -1,5 +1,6 @@
-//! OTLP client for metrics. The exporter of `opentelemetry-otlp` can't be used, because it only
-//! accepts metrics that the OpenTelemetry SDK has measured.
+//! OTLP client for metrics and traces. The exporters of `opentelemetry-otlp` can't be used: they
+//! accept only metrics that the OpenTelemetry SDK has measured, and they add the headers of the
+//! environment even if the configuration names another receiver.
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
@@ -10,20 +11,21 @@ use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsServiceRequest, ExportMetricsServiceResponse,
     metrics_service_client::MetricsServiceClient,
 };
-use prost::Message as _;
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse, trace_service_client::TraceServiceClient,
+};
+use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
-use super::{
-    ExportSettings, ExportSettingsError, Protocol, grpc_channel, headers, http_client,
-    renewing_client,
-};
+use super::transport::{grpc_channel, headers, http_client, renewing_client};
+use super::{ExportSettings, ExportSettingsError, Protocol};
 
 /// Maximum size of a receiver's response.
 const EXPORT_RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-/// Client for an OTLP metrics receiver. The caller must apply a timeout.
-pub(crate) struct MetricsClient {
+/// Client for an OTLP receiver. The caller must apply a timeout.
+pub(crate) struct OtlpClient {
     endpoint: String,
     headers: HeaderMap,
     transport: Reloaded<Transport>,
@@ -31,11 +33,11 @@ pub(crate) struct MetricsClient {
 
 #[derive(Clone)]
 enum Transport {
-    Grpc(MetricsServiceClient<Channel>),
+    Grpc(Channel),
     Http(reqwest::Client),
 }
 
-impl MetricsClient {
+impl OtlpClient {
     /// Creates a client without connecting. Must be called within a Tokio runtime.
     pub(crate) fn new(settings: &ExportSettings) -> Result<Self, ExportSettingsError> {
         Ok(Self {
@@ -51,9 +53,17 @@ impl MetricsClient {
     }
 
     /// Sends metrics to the receiver. Fails with a reason if any of them are not accepted.
-    pub(crate) async fn send(&self, message: ExportMetricsServiceRequest) -> Result<(), String> {
-        let response = match self.transport.current() {
-            Transport::Grpc(client) => self.send_grpc(client, message).await?,
+    pub(crate) async fn send_metrics(
+        &self,
+        message: ExportMetricsServiceRequest,
+    ) -> Result<(), String> {
+        let response: ExportMetricsServiceResponse = match self.transport.current() {
+            Transport::Grpc(channel) => MetricsServiceClient::new(channel)
+                .max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX)
+                .export(self.grpc_request(message))
+                .await
+                .map_err(|status| grpc_reason(&status))?
+                .into_inner(),
             Transport::Http(client) => self.send_http(&client, &message).await?,
         };
 
@@ -66,25 +76,40 @@ impl MetricsClient {
         }
     }
 
-    async fn send_grpc(
+    /// Sends spans to the receiver. Fails with a reason if any of them are not accepted.
+    pub(crate) async fn send_spans(
         &self,
-        mut client: MetricsServiceClient<Channel>,
-        message: ExportMetricsServiceRequest,
-    ) -> Result<ExportMetricsServiceResponse, String> {
-        let metadata = MetadataMap::from_headers(self.headers.clone());
-        let request = tonic::Request::from_parts(metadata, tonic::Extensions::new(), message);
-        client
-            .export(request)
-            .await
-            .map(tonic::Response::into_inner)
-            .map_err(|status| format!("{}: {}", status.code(), status.message()))
+        message: ExportTraceServiceRequest,
+    ) -> Result<(), String> {
+        let response: ExportTraceServiceResponse = match self.transport.current() {
+            Transport::Grpc(channel) => TraceServiceClient::new(channel)
+                .max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX)
+                .export(self.grpc_request(message))
+                .await
+                .map_err(|status| grpc_reason(&status))?
+                .into_inner(),
+            Transport::Http(client) => self.send_http(&client, &message).await?,
+        };
+
+        match response.partial_success {
+            Some(partial) if partial.rejected_spans > 0 => Err(format!(
+                "{} spans were rejected: {}",
+                partial.rejected_spans, partial.error_message
+            )),
+            _ => Ok(()),
+        }
     }
 
-    async fn send_http(
+    fn grpc_request<T>(&self, message: T) -> tonic::Request<T> {
+        let metadata = MetadataMap::from_headers(self.headers.clone());
+        tonic::Request::from_parts(metadata, tonic::Extensions::new(), message)
+    }
+
+    async fn send_http<R: Message + Default>(
         &self,
         client: &reqwest::Client,
-        message: &ExportMetricsServiceRequest,
-    ) -> Result<ExportMetricsServiceResponse, String> {
+        message: &impl Message,
+    ) -> Result<R, String> {
         let request = client
             .post(&self.endpoint)
             .headers(self.headers.clone())
@@ -107,20 +132,21 @@ impl MetricsClient {
             body.extend_from_slice(&chunk);
         }
 
-        // Tolerate a body that can't be decoded: some receivers accept the metrics but don't
+        // Tolerate a body that can't be decoded: some receivers accept the data but don't
         // respond with protobuf.
-        Ok(ExportMetricsServiceResponse::decode(&*body).unwrap_or_default())
+        Ok(R::decode(&*body).unwrap_or_default())
     }
 }
 
 fn build_transport(settings: &ExportSettings) -> Result<Transport, String> {
     match settings.protocol {
-        Protocol::Grpc => grpc_channel(settings).map(|channel| {
-            let client = MetricsServiceClient::new(channel);
-            Transport::Grpc(client.max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX))
-        }),
+        Protocol::Grpc => grpc_channel(settings).map(Transport::Grpc),
         Protocol::Http => http_client(settings).map(Transport::Http),
     }
+}
+
+fn grpc_reason(status: &tonic::Status) -> String {
+    format!("{}: {}", status.code(), status.message())
 }
 
 fn reason_of(error: &reqwest::Error) -> String {
