@@ -2,6 +2,7 @@
 
 use keswick_base::name::is_valid_name;
 
+use crate::client_certificates::read_requirement;
 use crate::error::ConfigError;
 use crate::reader::Reader;
 use crate::section::Section;
@@ -40,14 +41,19 @@ pub(crate) struct RawAwsKmsConfig {
 }
 
 impl RawAwsKmsConfig {
-    /// Reads the `aws_kms` section of `root`.
-    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
+    /// Reads the `aws_kms` section of `root`. `verifies_clients` is whether `tls.auth` is on.
+    pub(crate) fn read(
+        reader: &mut Reader<'_>,
+        root: &mut Section,
+        verifies_clients: bool,
+    ) -> Self {
         let mut raw = Self::default();
         if let Some(mut aws_kms) = reader.subsection(root, "aws_kms") {
             raw.enabled = reader.boolean(&mut aws_kms, "enabled");
             raw.address = reader.string(&mut aws_kms, "address");
             raw.clients_key = reader.string(&mut aws_kms, "clients_key");
-            raw.require_certificate = reader.boolean(&mut aws_kms, "require_certificate");
+            raw.require_certificate =
+                read_requirement(reader, &mut aws_kms, raw.enabled && verifies_clients);
             raw.hosts = reader.comma_separated(&mut aws_kms, "hosts");
             raw.region = reader.string(&mut aws_kms, "region");
             raw.account = reader.string(&mut aws_kms, "account");

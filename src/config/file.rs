@@ -129,13 +129,16 @@ impl File {
     }
 
     fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
+        let address = reader.string(root, "address");
+        let tls = read_tls(reader, root);
+        let verifies_clients = tls.auth.trim().eq_ignore_ascii_case("on");
         let mut file = Self {
-            address: reader.string(root, "address"),
-            tls: read_tls(reader, root),
+            address,
+            tls,
             policies: read_policies(reader, root),
             apis: read_apis(reader, root),
-            transit: RawTransitConfig::read(reader, root),
-            aws_kms: RawAwsKmsConfig::read(reader, root),
+            transit: RawTransitConfig::read(reader, root, verifies_clients),
+            aws_kms: RawAwsKmsConfig::read(reader, root, verifies_clients),
             keys: read_keys(reader, root),
             keystore: RawKeystoreConfig::read(reader, root, "keystore"),
             keystore_fingerprint: root.peek("keystore").and_then(Node::fingerprint),
@@ -167,6 +170,19 @@ impl File {
 
         file
     }
+}
+
+/// Returns the errors of the configuration `text` that are about restrictions without an effect.
+/// Needs neither the server's environment nor its files, and ignores all other errors.
+pub fn void_restrictions(text: &str) -> Vec<String> {
+    let mut reader = Reader::new(&|_| None);
+    if let Ok(Document { root, .. }) = parse_document(text)
+        && let Some(mut root) =
+            reader.section(&root, /* path */ "", /* kind */ "configuration")
+    {
+        File::read(&mut reader, &mut root);
+    }
+    reader.void_restrictions
 }
 
 /// Checks the `version` setting. It is checked before all other settings, and can't refer to an
@@ -245,6 +261,10 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
             raw.allow = read_patterns(reader, &mut policy, "allow");
             raw.deny = read_patterns(reader, &mut policy, "deny");
             raw.identities = reader.strings(&mut policy, "identities");
+            // An unknown key may be a misspelled `deny`.
+            for (at, text) in policy.unknown_key_errors() {
+                reader.record_void_restriction(at, text);
+            }
             reader.close(&policy);
         }
         raw_policies.push(raw);
@@ -259,13 +279,15 @@ fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static st
     for (at, pattern) in literals {
         if Pattern::from(pattern.as_str()).looks_like_glob() {
             let path = policy.path_of(key);
-            reader.warn(
-                at,
-                format!(
-                    "'{path}': in '{pattern}' only a '*' at the end is a wildcard; \
-                     all other characters are matched literally"
-                ),
+            let text = format!(
+                "'{path}': in '{pattern}' only a '*' at the end is a wildcard; all other \
+                 characters are matched literally"
             );
+            if key == "deny" {
+                reader.record_void_restriction(at, text);
+            } else {
+                reader.warn(at, text);
+            }
         }
 
         if pattern.contains(is_deceptive) {

@@ -11,6 +11,7 @@
 pub mod audit;
 mod aws_kms;
 mod cache;
+mod client_certificates;
 pub mod cluster;
 pub mod edit;
 pub mod env;
@@ -49,6 +50,7 @@ pub use aws_kms::AwsKmsConfig;
 pub use cache::CacheConfig;
 pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 pub use error::ConfigError;
+pub use file::void_restrictions;
 pub use keystore::KeystoreConfig;
 pub use level::LogLevel;
 pub use node::YamlSubtreeFingerprint;

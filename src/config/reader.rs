@@ -64,6 +64,8 @@ pub(crate) struct Reader<'a> {
     /// Warnings that are also shown with a configuration error, because they may explain it.
     hints: Vec<(Position, String)>,
     visits: usize,
+    /// The errors about restrictions that would have no effect.
+    pub(crate) void_restrictions: Vec<String>,
     /// The settings that have been read, without secrets.
     pub(crate) listing: SettingsListing,
     /// The settings that are not empty, for the warnings about ineffective ones.
@@ -81,6 +83,7 @@ impl<'a> Reader<'a> {
             warnings: Vec::new(),
             hints: Vec::new(),
             visits: 0,
+            void_restrictions: Vec::new(),
             listing: SettingsListing::default(),
             given: GivenSettings::default(),
             certificate_files: Vec::new(),
@@ -129,6 +132,15 @@ impl<'a> Reader<'a> {
             self.hints.push((at, text.clone()));
         }
         self.warn(at, text);
+    }
+
+    /// Records an error about a restriction that would have no effect.
+    pub(crate) fn record_void_restriction(&mut self, at: Position, text: String) {
+        if self.void_restrictions.len() < TYPE_ERRORS_MAX {
+            self.void_restrictions
+                .push(format!("line {}: {text}", at.line));
+        }
+        self.record_error(at, text);
     }
 
     /// Records an error.

@@ -132,9 +132,12 @@ impl Section {
     }
 
     /// Returns an error message for each unknown key, for sections in which ignoring a key would be
-    /// unsafe.
+    /// unsafe. Skips deprecated keys, which get a warning.
     pub(crate) fn unknown_key_errors(&self) -> impl Iterator<Item = (Position, String)> {
-        self.unknown_entries().map(|(key, name, _)| {
+        let errors = self
+            .unknown_entries()
+            .filter(|(_, name, _)| legacy_advice(&self.path_of(name)).is_none());
+        errors.map(|(key, name, _)| {
             let path = self.path_of(name);
             let known = self.known_keys.join(", ");
             (

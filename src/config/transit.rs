@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use keswick_base::secret_path::is_valid_folder;
 use keswick_login::MountSettings;
 
+use crate::client_certificates::read_requirement;
 use crate::error::ConfigError;
 use crate::login;
 use crate::reader::Reader;
@@ -49,15 +50,20 @@ pub(crate) struct RawTransitConfig {
 }
 
 impl RawTransitConfig {
-    /// Reads the `transit` section of `root`.
-    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
+    /// Reads the `transit` section of `root`. `verifies_clients` is whether `tls.auth` is on.
+    pub(crate) fn read(
+        reader: &mut Reader<'_>,
+        root: &mut Section,
+        verifies_clients: bool,
+    ) -> Self {
         let mut raw = Self::default();
         if let Some(mut transit) = reader.subsection(root, "transit") {
             raw.enabled = reader.boolean(&mut transit, "enabled");
             raw.address = reader.string(&mut transit, "address");
             raw.mounts = reader.comma_separated(&mut transit, "mount");
             raw.kv_mounts = reader.comma_separated(&mut transit, "kv_mount");
-            raw.require_certificate = reader.boolean(&mut transit, "require_certificate");
+            raw.require_certificate =
+                read_requirement(reader, &mut transit, raw.enabled && verifies_clients);
             raw.token_secrets = reader.strings(&mut transit, "token_secrets");
 
             raw.login = login::read(reader, &mut transit);

@@ -54,6 +54,23 @@ impl Steps<'_> {
             .await
     }
 
+    /// Founds the empty cluster that a restore needs. Nodes that find the lost cluster's snapshots
+    /// don't do that by themselves.
+    async fn bootstrap_for_restore(&self) -> Result<(), Failure> {
+        let Some(node) = self.nodes.live_configs().next() else {
+            return Ok(());
+        };
+
+        let bootstrap = async |client: &Client| {
+            let status = client.cluster_status().await;
+            if status.is_ok_and(|status| !status.cluster_id.is_empty()) {
+                return Ok(());
+            }
+            Ok(client.bootstrap_cluster().await?)
+        };
+        self.await_node(node, bootstrap).await
+    }
+
     /// Waits until the cluster responds, and `reason_to_wait` returns `None` for its status.
     pub(super) async fn await_cluster(
         &self,
@@ -210,6 +227,9 @@ impl Steps<'_> {
     /// Returns one line for each change.
     pub(super) async fn complete(&self) -> Result<String, Failure> {
         let mut deployed = Deployed::read(self.nodes.directory)?;
+        if deployed.awaits_restore && deployed.restore.as_ref().is_none_or(|plan| !plan.is_begun) {
+            self.bootstrap_for_restore().await?;
+        }
         let RunningCluster { client, status, .. } = self.await_quorum().await?;
 
         let mut changes = String::new();

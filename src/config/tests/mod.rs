@@ -940,3 +940,51 @@ proptest! {
         let _ = parse(valid_file_with(&text).as_bytes(), &environment);
     }
 }
+
+#[test]
+fn a_restriction_without_an_effect_is_an_error() {
+    let verified = HEAD.replace("cert: c", "cert: c\n  auth: on");
+    for (head, section, problem) in [
+        (
+            HEAD,
+            "policy: {a: {deny: [/v1/key/generate/*-x]}}",
+            "only a '*' at the end",
+        ),
+        (
+            HEAD,
+            "policy: {a: {denied: [/v1/status]}}",
+            "unknown key 'policy.a.denied'",
+        ),
+        (
+            HEAD,
+            "policy: {a: {paths: [/v1/status], allow: [/*/a], deny: [/v2]}}",
+            "",
+        ),
+        (HEAD, "transit: {enabled: true}", ""),
+        (
+            &verified,
+            "transit: {enabled: true}",
+            "'transit.require_certificate'",
+        ),
+        (
+            &verified,
+            "aws_kms: {enabled: true}",
+            "'aws_kms.require_certificate'",
+        ),
+        (
+            &verified,
+            "transit: {enabled: true, require_certificate: false}",
+            "",
+        ),
+        (&verified, "transit: {enabled: false}", ""),
+    ] {
+        let yaml = format!("{head}{FS}{section}\n");
+        let result = parse(yaml.as_bytes(), &environment);
+        assert_eq!(result.is_ok(), problem.is_empty(), "{section}");
+
+        // The playbook's check lacks the server's environment.
+        let found = void_restrictions(&yaml.replace("/keys", "${UNKNOWN}")).concat();
+        assert_eq!(found.is_empty(), problem.is_empty(), "{section}");
+        assert!(found.contains(problem), "{found}");
+    }
+}

@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::decoding;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,7 @@ use super::nodes::Nodes;
 use super::restart::unhealthy_members;
 use super::root_keys::{self, RotationStage};
 use crate::DeploymentError;
+use crate::directory::CONFIG_FILE;
 use crate::directory::deployed::Deployed;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
@@ -136,6 +138,9 @@ fn decide(
 
     let status_or_reason = cluster.map(|cluster| cluster.status);
     check_members(nodes, &mut hosts, &status_or_reason)?;
+    if request.job == Job::Upgrade {
+        hosts.iter().try_for_each(check_restrictions)?;
+    }
     check_package(&hosts, request)?;
     if let (Job::Upgrade, Ok(status)) = (request.job, &status_or_reason) {
         check_rolling_upgrade(status)?;
@@ -161,6 +166,25 @@ fn decide(
     }
     sort_in_order_of_change(&mut hosts, status);
     Ok(Plan::new(&hosts, request.job, notes))
+}
+
+/// Fails if this release would refuse the configuration on `host`, because a restriction in it has
+/// no effect.
+fn check_restrictions(host: &Host<'_>) -> Result<(), DeploymentError> {
+    let Some(config) = host.installed.get(CONFIG_FILE) else {
+        return Ok(());
+    };
+
+    let text = decoding::utf8(config.expose());
+    let problems = keswick_config::void_restrictions(&String::from_utf8_lossy(&text));
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(refused(&format!(
+        "{} would not start again with its {CONFIG_FILE}: {}. Correct the file, and run deploy.yml",
+        host.name,
+        problems.join("; ")
+    )))
 }
 
 /// Resolves the conflicts, and checks that the resulting files can be deployed. Returns the files

@@ -171,3 +171,19 @@ fn a_join_secret_is_used_only_after_all_nodes_accept_it() {
         assert!(description.contains(expected), "row {row}: {description}");
     }
 }
+
+#[test]
+fn an_upgrade_stops_for_a_configuration_that_the_new_release_refuses() {
+    check_table(&[Case {
+        name: "a host has a misspelled 'deny'",
+        change: |cluster| {
+            cluster.request.job = Job::Upgrade;
+            cluster.deploy(
+                1,
+                CONFIG_FILE,
+                &(config("node2") + "policy: {a: {denied: []}}"),
+            );
+        },
+        expected: "node2 would not start again",
+    }]);
+}
