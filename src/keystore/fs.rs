@@ -14,10 +14,10 @@ use keswick_base::tasks::task;
 use keswick_crypto::key_version::KeyVersion;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::Extension;
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::directory::Directory;
 pub use crate::directory::OpenError;
+use crate::{Extension, used_directories};
 use keswick_http_client::CircuitView;
 
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
@@ -226,8 +226,12 @@ impl AsyncDirectory {
         content: SecretBytes,
     ) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
-        self.change(move |directory| directory.create(&name, content.expose()))
-            .await
+        self.change(move |directory| {
+            directory.create(&name, content.expose())?;
+            used_directories::update(directory.path());
+            Ok(())
+        })
+        .await
     }
 
     pub(crate) async fn get(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
@@ -238,7 +242,12 @@ impl AsyncDirectory {
 
     pub(crate) async fn delete(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
-        self.change(move |directory| directory.delete(&name)).await
+        self.change(move |directory| {
+            directory.delete(&name)?;
+            used_directories::update(directory.path());
+            Ok(())
+        })
+        .await
     }
 
     async fn change(

@@ -282,6 +282,12 @@ impl RunningCluster {
         .await?;
 
         settings.former_directory = super::startup::former_directory::find_any(&path);
+        if let Some(schedule) = &snapshots
+            && state.cluster_id().is_none()
+            && !settings.expects_cluster()
+        {
+            settings.former_directory = snapshots::with_earlier_files(&schedule.destination).await;
+        }
         let bootstraps_alone = can_bootstrap_alone(&settings, &state);
         let has_external_keystore = external.is_some();
         check_key_location(&state, has_external_keystore, can_migrate)?;

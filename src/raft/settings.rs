@@ -32,8 +32,9 @@ pub struct Settings {
     /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then
     /// bootstrapped with this node.
     pub cluster_id: Option<ClusterId>,
-    /// A former data directory next to the current one. It shows that this node has been a member
-    /// before, and so prevents the bootstrap of a new cluster, like `cluster_id`.
+    /// A former data directory next to the current one, or a folder with scheduled snapshots. It
+    /// shows that there has been a cluster, and so prevents the bootstrap of a new one, like
+    /// `cluster_id`.
     pub former_directory: Option<PathBuf>,
     /// Names and addresses of the cluster's initial members.
     pub founders: Vec<(String, String)>,

@@ -97,14 +97,27 @@ pub fn exists(path: &Path) -> Result<bool, FileError> {
     output_file::exists(path).map_err(failed("open", path))
 }
 
-/// Returns whether `directory` exists and has any entries.
+/// Name of the file that keeps a directory out of Git.
+const GIT_IGNORE: &str = ".gitignore";
+
+/// Returns the path and content of the file that keeps everything in `directory` out of Git, or
+/// `None` if `directory` has such a file.
+pub fn missing_git_ignore(directory: &Path) -> Option<(PathBuf, SecretString)> {
+    let path = directory.join(GIT_IGNORE);
+    (!path.exists()).then(|| (path, SecretString::new("*\n".to_owned())))
+}
+
+/// Returns whether `directory` exists and has any entries other than `.gitignore`, which `rm *`
+/// leaves behind.
 ///
 /// # Errors
 ///
 /// [`FileError`] if it can't be listed.
 pub fn has_entries(directory: &Path) -> Result<bool, FileError> {
     match fs::read_dir(directory) {
-        Ok(mut entries) => Ok(entries.next().is_some()),
+        Ok(mut entries) => {
+            Ok(entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == GIT_IGNORE)))
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(failed("open", directory)(error)),
     }

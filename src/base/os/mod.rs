@@ -4,6 +4,7 @@
 //! each. `unix` has what Linux and macOS share, and describes the purpose of those items.
 
 pub mod atomic_file;
+pub mod cache;
 pub mod device;
 pub mod files;
 pub mod host_name;

@@ -63,6 +63,23 @@ impl OutputFile {
         })
     }
 
+    /// Like [`Self::create`], but replaces only an empty file, such as one from `mktemp`. Follows
+    /// a symbolic link.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`ErrorKind::AlreadyExists`] if the file at `path` has content.
+    pub fn create_unless_used(path: &Path, mode: u32) -> io::Result<Self> {
+        let target = replaceable_target(path)?;
+        let is_empty = fs::metadata(&target).is_ok_and(|file| file.len() == 0);
+        let if_exists = if is_empty {
+            IfExists::Replace
+        } else {
+            IfExists::Fail
+        };
+        Self::create(&target, mode, if_exists)
+    }
+
     /// Returns the final path of the file. If a symbolic link was followed, this is the link's
     /// target.
     pub fn path(&self) -> &Path {

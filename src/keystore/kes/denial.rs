@@ -5,7 +5,8 @@
 //! node of another cluster doesn't know the identity, and its denial looks like a genuine one.
 
 use keswick_http_client::{RemoteResponse, Request};
-use keswick_wire::error::{DENIALS, NOT_ALLOWED_TO_CREATE};
+use keswick_wire::error::{DENIALS, NO_EFFECT_HEADER, NOT_ALLOWED, NOT_ALLOWED_TO_CREATE};
+use keswick_wire::routes;
 
 use super::error_mapping::{failure_of, message};
 
@@ -58,9 +59,15 @@ impl DenialEvidence {
         last_response: &RemoteResponse,
     ) -> Option<&'static str> {
         // To the application, a denial means that nothing has changed, so that must be certain.
-        let may_have_run = last_response.may_have_been_done || last_response.status >= 500;
+        let may_have_run = last_response.may_have_been_done
+            || (last_response.status >= 500
+                && !last_response.headers.contains_key(NO_EFFECT_HEADER));
         let may_have_changed_key = may_have_run && !request.is_read();
-        if self.may_be_allowed || may_have_changed_key {
+        // A member denies a creation with the usual text only if the key exists, so no other member
+        // could create it. Older releases of MinIO try that at each start, and exit after a 503.
+        let is_key_known =
+            self.denial == Some(NOT_ALLOWED) && request.path.starts_with(routes::KEY_CREATE);
+        if (self.may_be_allowed && !is_key_known) || may_have_changed_key {
             return None;
         }
 

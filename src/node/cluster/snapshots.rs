@@ -6,11 +6,13 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_cluster::{
     BackupCoverage, RecordSealer, SnapshotDestination, SnapshotSchedule, SnapshotScheduler,
+    scheduled_snapshot_time,
 };
 use keswick_config::cluster::{S3Config, SnapshotPlace, SnapshotsConfig};
 use keswick_raft::RaftHandle;
@@ -113,5 +115,29 @@ impl SnapshotTask {
 impl Drop for SnapshotTask {
     fn drop(&mut self) {
         self.task.abort();
+    }
+}
+
+/// Returns the path or URL of `destination` if it has scheduled snapshots, which show that there
+/// has been a cluster. Returns `None` if it has none, or can't be listed.
+pub(super) async fn with_earlier_files(destination: &SnapshotDestination) -> Option<PathBuf> {
+    const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+    let is_snapshot = |name: &str| scheduled_snapshot_time(name).is_some();
+    match destination {
+        SnapshotDestination::Directory(path) => std::fs::read_dir(path)
+            .ok()?
+            .flatten()
+            .any(|entry| is_snapshot(&entry.file_name().to_string_lossy()))
+            .then(|| path.clone()),
+        SnapshotDestination::Bucket(bucket) => {
+            let listing = tokio::time::timeout(LIST_TIMEOUT, bucket.list("kes-")).await;
+            let has_files = listing
+                .ok()?
+                .ok()?
+                .iter()
+                .any(|object| is_snapshot(&object.name));
+            has_files.then(|| bucket.url().into())
+        }
     }
 }

@@ -9,6 +9,7 @@
 //! the keystores that record the state of a migration. *Predefined* keys are those that the
 //! configuration lists under `keys`; the server creates them if they are missing.
 
+pub(crate) mod known_keys;
 pub(crate) mod migration;
 pub mod open;
 

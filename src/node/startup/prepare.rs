@@ -37,6 +37,7 @@ use crate::cluster::PreparedCluster;
 use crate::dev::DevCredentials;
 use crate::error::NodeError;
 use crate::export::{self, TelemetryExportSettings};
+use crate::keystore::known_keys::{await_known_keys, directory_in_use};
 use crate::keystore::migration::StoreFingerprints;
 use crate::keystore::open::UnconnectedKeystore;
 use crate::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
@@ -281,11 +282,15 @@ impl PreparedConfig {
         let node_name = config.cluster.as_ref().map(|cluster| &*cluster.name);
         let metric_keys = config.telemetry.metric_keys;
         let allow_missing_keys = config.allow_missing_keys;
+        let key_directory = directory_in_use(&config);
         let exports = export::settings(config.telemetry, node_name)?;
         drop(notice);
 
         let _notice = notice_at_start("the keystore");
         let opening = keystore_opening(&fingerprints, applied);
+        if let Some(directory) = &key_directory {
+            await_known_keys(directory, allow_missing_keys, opening).await?;
+        }
         let open_store = PreparedKeyLocation::open(
             cluster.map(|cluster| cluster.with_config_file(file)),
             config.keystore,

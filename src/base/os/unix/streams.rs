@@ -25,6 +25,17 @@ pub fn binary_output() -> io::Result<File> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
 
+/// Opens the controlling terminal, whatever the standard streams are. Returns `None` if there is
+/// none, or if this process runs in its background.
+pub fn foreground_terminal() -> Option<File> {
+    let terminal = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/tty")
+        .ok()?;
+    (termios::tcgetpgrp(&terminal).ok()? == rustix::process::getpgrp()).then_some(terminal)
+}
+
 /// Does nothing, because terminals always interpret control sequences.
 pub fn enable_control_sequences() {}
 

@@ -39,6 +39,10 @@ pub fn enable_control_sequences() {
     }
 }
 
+pub fn foreground_terminal() -> Option<File> {
+    None
+}
+
 pub fn terminal_columns() -> Option<usize> {
     let screen = console::screen_buffer_info(HandleRef::stdout()).ok()?;
     let window = screen.window_rect();

@@ -72,12 +72,13 @@ pub(crate) enum BootstrapWaitReason {
     /// This node's data directory is empty, but a former one shows that there was a cluster.
     #[error(
         "the data directory of this node is empty, but '{directory}' shows that there was a \
-         cluster; add this node to it with `kes cluster join {name} {address}` (at a second site, \
-         with `--learner`). Only if the data of all nodes is lost: found an empty cluster with \
-         `kes cluster bootstrap`, as described in 'Restore a snapshot' in operate/restore.md"
+         cluster; mount the node's volume, or add this node to the cluster with `kes cluster join \
+         {name} {address}` (at a second site, with `--learner`). Only if the data of all nodes is \
+         lost: found an empty cluster with `kes cluster bootstrap`, as described in 'Restore a \
+         snapshot' in operate/restore.md"
     )]
     FormerDirectory {
-        /// Path of the former data directory.
+        /// Path of the former data directory, or of the snapshots.
         directory: String,
         /// This node's name.
         name: String,
