@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use keswick_base::identity::Identity;
 use keswick_wire::diagnosis::ClientProblemKind;
+use keswick_wire::routes;
 use tokio::runtime::Handle;
 
 use crate::audit::AuditSink;
@@ -342,6 +343,10 @@ impl Guard {
         };
 
         request.is_unknown_client = is_unknown_client;
+        if self.is_guarded_creation(request, &denial.denied) {
+            request.log_denied(&denial.to_string(), /* is_new */ false);
+            return Err(Refusal::NotAllowed);
+        }
         if let Some(rule) = request.rule_to_suggest {
             denial.suggest_rule(rule);
         }
@@ -351,6 +356,19 @@ impl Guard {
         let reason: &dyn fmt::Display = if needs_admin { &NOT_ADMIN } else { &denial };
         self.log_rejection(request, reason);
         Err(Refusal::NotAllowed)
+    }
+
+    /// Returns whether a rule denies creating exactly this key to a client that uses it. Older
+    /// releases of MinIO try that at every start, so the denial itself is no client problem. The
+    /// KES API reports one if the key is unusable.
+    fn is_guarded_creation(&self, request: &Request<'_>, denied: &AccessDenied<'_>) -> bool {
+        let path = &*request.info.path;
+        let is_exact_rule =
+            matches!(denied, AccessDenied::Rule { rule, .. } if rule.as_str() == path);
+        is_exact_rule
+            && path
+                .strip_prefix(routes::KEY_CREATE)
+                .is_some_and(|name| self.allows(request, &[routes::KEY_DECRYPT, name].concat()))
     }
 
     /// Returns whether this node may allow `request` with its own copy of the policies, although

@@ -22,8 +22,8 @@ use super::terminal::output::{Output, is_interactive_session, print_labeled_erro
 /// Exit code after printing help because a command is incomplete.
 const EXIT_HELP: u8 = 2;
 
-/// Exit code of a migration that finished but left out some keys.
-const EXIT_KEYS_SKIPPED: u8 = 3;
+/// Exit code of a command whose effect is incomplete: it has left out some keys, or some members.
+const EXIT_INCOMPLETE: u8 = 3;
 
 /// Reason why a command ends early.
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +86,9 @@ pub(crate) enum Failure {
     /// The migration finished, but some keys are missing from the target or differ from the source.
     #[error("some keys of the source are missing from the target, or differ there")]
     LeftOut,
+    /// Access was withdrawn, but a member may still give it.
+    #[error("the change is made, but not all members have confirmed it")]
+    Unconfirmed,
     /// The user pressed Ctrl-C.
     #[error("{}context canceled", context.as_deref().unwrap_or_default())]
     Interrupted {
@@ -156,9 +159,9 @@ impl Failure {
                 print_stderr(&Output::detect().wrap_help(&usage::help(&command)));
                 return ExitCode::from(EXIT_HELP);
             }
-            Self::LeftOut => {
+            Self::LeftOut | Self::Unconfirmed => {
                 print_labeled_error("Error:", &self.to_string());
-                return ExitCode::from(EXIT_KEYS_SKIPPED);
+                return ExitCode::from(EXIT_INCOMPLETE);
             }
             // End the process by SIGINT, because a shell stops its loop after Ctrl-C only if the
             // command ends that way. Otherwise, a loop that removes keys would continue with the

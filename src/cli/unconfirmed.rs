@@ -23,7 +23,7 @@ use crate::connect::rights::Rights;
 use crate::failure::Failure;
 use crate::terminal::output::print_labeled_error;
 use crate::terminal::progress::each_with_progress;
-use crate::unchecked::{OrReport as _, Unchecked};
+use crate::unchecked::Unchecked;
 
 /// Time limit of the check. It exceeds the 2 s for which a server waits for an unresponsive member
 /// before it responds with the status.
@@ -130,12 +130,37 @@ impl Confirmations {
     }
 }
 
-/// Warns of the members that don't confirm the changes that `client` has made. Returns their names,
-/// or `None` if they are unknown.
-pub(crate) async fn warn_of_members(client: &Client) -> Option<Vec<String>> {
-    let members = find_unconfirmed(client)
-        .await
-        .or_report("whether all members have the change")?;
+/// The members that have not confirmed a change.
+pub(crate) struct Unconfirmed {
+    /// Names of the members, or `None` if they are unknown.
+    pub(crate) names: Option<Vec<String>>,
+    /// Whether the check has failed or timed out.
+    is_unfinished: bool,
+}
+
+impl Unconfirmed {
+    /// Returns the result of a command that has withdrawn access.
+    pub(crate) fn result(&self) -> Result<(), Failure> {
+        if self.is_unfinished || self.names.as_ref().is_some_and(|names| !names.is_empty()) {
+            return Err(Failure::Unconfirmed);
+        }
+        Ok(())
+    }
+}
+
+/// Warns of the members that don't confirm the changes that `client` has made, and returns them.
+pub(crate) async fn warn_of_members(client: &Client) -> Unconfirmed {
+    let members = match find_unconfirmed(client).await {
+        Ok(members) => members,
+        Err(gap) => {
+            gap.report("whether all members have the change");
+            return Unconfirmed {
+                names: None,
+                is_unfinished: gap.is_unfinished(),
+            };
+        }
+    };
+
     if !members.is_empty() {
         let descriptions = members
             .iter()
@@ -148,11 +173,14 @@ pub(crate) async fn warn_of_members(client: &Client) -> Option<Vec<String>> {
         );
         print_labeled_error("WARNING:", &warning);
     }
-    Some(members.into_iter().map(|(name, _)| name).collect())
+    Unconfirmed {
+        names: Some(members.into_iter().map(|(name, _)| name).collect()),
+        is_unfinished: false,
+    }
 }
 
 /// Makes a `change` for each of `items` until one fails. Then [warns of members](warn_of_members)
-/// if any has succeeded.
+/// if any has succeeded. Fails with [`Failure::Unconfirmed`] if there are such members.
 pub(crate) async fn change_each<T>(
     client: &Client,
     items: &[T],
@@ -166,10 +194,10 @@ pub(crate) async fn change_each<T>(
     })
     .await;
 
-    if has_changed {
-        warn_of_members(client).await;
+    if !has_changed {
+        return result;
     }
-    result
+    result.and(warn_of_members(client).await.result())
 }
 
 /// Polls the cluster status until all reachable members have the change, or the time is up. Returns

@@ -110,28 +110,13 @@ pub enum ClientError {
         /// Underlying I/O error.
         source: io::Error,
     },
-    /// No snapshot was saved, because the path has a file with other or unknown content.
-    #[error("{} was not replaced: {reason}; choose another name, or use '--force'", path.display())]
-    NoSnapshot {
-        /// Path of the existing file.
-        path: PathBuf,
-        /// What is known about the file.
-        reason: String,
-    },
-    /// An existing snapshot file was kept, because it may hold data that the new snapshot lacks.
+    /// No snapshot was saved, because this path is in use. The file may be the last copy of a key.
     #[error(
-        "{} was not replaced: {reason}; the new snapshot was saved as {}; to replace the old one, \
-         use '--force'",
-        path.display(), instead.display()
+        "{} exists, and was not replaced; choose a name with the date and time, or use 'kes \
+         backup'",
+        .0.display()
     )]
-    NotReplaced {
-        /// Path of the existing snapshot file.
-        path: PathBuf,
-        /// Why the existing file was kept.
-        reason: String,
-        /// Path where the new snapshot was saved instead.
-        instead: PathBuf,
-    },
+    SnapshotExists(PathBuf),
     /// The client cannot be set up.
     #[error("kes: failed to set up the client: {0}")]
     Setup(String),

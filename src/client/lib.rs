@@ -52,7 +52,6 @@ mod secrets;
 mod signing;
 mod silence;
 mod snapshot;
-mod snapshot_target;
 mod stream;
 mod transport;
 mod vault_keys;

@@ -1,7 +1,7 @@
 //! Downloads a cluster snapshot file. The snapshot is encrypted, and the client can't decrypt it.
 
 use std::fmt;
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use keswick_wire::routes;
 use reqwest::Method;
 
 use crate::error::ClientError;
-use crate::snapshot_target::{KeptSnapshot, NewSnapshot, existing_snapshot_head};
 use crate::transport::{Call, ServerResponse};
 use crate::{Client, RESPONSE_BYTES_MAX, read};
 
@@ -35,8 +34,6 @@ pub struct SavedSnapshot {
     /// Set if the new snapshot is stale: it came from a single server's local data, and may
     /// therefore lack recent changes.
     pub old: Option<StaleSnapshot>,
-    /// Set if the earlier snapshot at the same path was renamed instead of replaced.
-    pub kept: Option<KeptSnapshot>,
 }
 
 /// Details of a possibly stale snapshot, taken from a single server's local data.
@@ -57,13 +54,6 @@ impl fmt::Display for StaleSnapshot {
         }
         write!(f, " ({})", self.reason)
     }
-}
-
-/// Header and summary of a snapshot file.
-pub(crate) struct SnapshotInfo {
-    pub(crate) header: SnapshotHeader,
-    /// `None` if the server cannot decrypt the snapshot, or is too old to inspect it.
-    pub(crate) summary: Option<SnapshotSummary>,
 }
 
 /// Passes the body of `response` to `write`. Returns the size of the snapshot and its first bytes.
@@ -100,12 +90,11 @@ impl Client {
     /// The file appears only when it is complete, and only its owner can read it. If the cluster
     /// cannot make a snapshot, a single server makes one from its local data.
     ///
-    /// With `force`, any existing regular file is replaced. Otherwise [`crate::snapshot_target`]
-    /// decides.
+    /// Only `force` replaces a file that has content.
     ///
     /// # Errors
     ///
-    /// [`ClientError::File`], [`ClientError::NoSnapshot`] or [`ClientError::NotReplaced`], in
+    /// [`ClientError::File`] or [`ClientError::SnapshotExists`], in
     /// addition to the errors of any call.
     pub async fn save_snapshot(
         &self,
@@ -119,34 +108,21 @@ impl Client {
         // volume is mounted on its directory.
         image_volume::check_mounted(target.parent().unwrap_or(&target))
             .map_err(file_error("open"))?;
-        // Also fail early if the file to replace is not a snapshot.
-        if !force {
-            existing_snapshot_head(&target)?;
-        }
 
-        let (response, stale) = self.request_snapshot_with_fallback().await?;
-        let mut file =
-            OutputFile::create(&target, PRIVATE, IfExists::Replace).map_err(file_error("open"))?;
-        let write = async |chunk: &[u8]| file.write_all(chunk).map_err(file_error("write"));
-        let (bytes, head) = download(self, response, write).await?;
-
-        let info = self.inspect(head).await;
-        let new = NewSnapshot {
-            info: info.as_ref(),
-            stale: stale.as_ref(),
-        };
-        let kept = if force {
-            file.finish().map(|()| None).map_err(file_error("write"))?
+        let created = if force {
+            OutputFile::create(&target, PRIVATE, IfExists::Replace)
         } else {
-            self.place_snapshot(file, &new).await?
+            OutputFile::create_unless_used(&target, PRIVATE)
         };
+        let mut file = created.map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => ClientError::SnapshotExists(path.to_owned()),
+            _ => file_error("open")(error),
+        })?;
 
-        Ok(SavedSnapshot {
-            bytes,
-            summary: info.and_then(|info| info.summary),
-            old: stale,
-            kept,
-        })
+        let write = async |chunk: &[u8]| file.write_all(chunk).map_err(file_error("write"));
+        let saved = self.stream_snapshot(write).await?;
+        file.finish().map_err(file_error("write"))?;
+        Ok(saved)
     }
 
     /// Writes a snapshot to standard output, like [`Self::save_snapshot`] to a file. Blocks while
@@ -179,12 +155,11 @@ impl Client {
     ) -> Result<SavedSnapshot, ClientError> {
         let (response, stale) = self.request_snapshot_with_fallback().await?;
         let (bytes, head) = download(self, response, write).await?;
-        let summary = self.inspect(head).await.and_then(|info| info.summary);
+        let summary = self.inspect(head).await;
         Ok(SavedSnapshot {
             bytes,
             summary,
             old: stale,
-            kept: None,
         })
     }
 
@@ -216,10 +191,10 @@ impl Client {
         }
     }
 
-    /// Parses the snapshot file header in `head`, and asks the server to summarize the snapshot.
-    /// Returns `None` if the header is invalid.
-    pub(crate) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
-        let header = SnapshotHeader::read(&mut head.as_slice()).ok()?;
+    /// Requests a summary of the snapshot that begins with `head`. Returns `None` if the header is
+    /// invalid, or the server provides no summary.
+    async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotSummary> {
+        SnapshotHeader::read(&mut head.as_slice()).ok()?;
 
         let call = Call::new(Method::POST, routes::CLUSTER_SNAPSHOT_INSPECT).with_body(head);
         let summary = async {
@@ -232,9 +207,7 @@ impl Client {
             .await
         };
         // Ignore the error: a missing summary must not prevent saving the snapshot.
-        let summary = summary.await.ok();
-
-        Some(SnapshotInfo { header, summary })
+        summary.await.ok()
     }
 
     /// Requests a snapshot and returns the response with its body still unread.

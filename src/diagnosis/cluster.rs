@@ -168,16 +168,17 @@ fn no_essential_key(observations: &Observations<'_>) -> Option<Finding> {
 
     let message = "`cluster.without_quorum` is set, but no key is essential, so MinIO could not \
                    start without a quorum";
-    let action = "if you use MinIO, run 'kes access grant NAME --protect', or \
+    let action = "if you use MinIO, run 'kes access grant NAME', or \
                   'kes cluster essential-key add' with its default key";
     is_missing.then(|| Finding::new(Note, "no_essential_key", message.to_owned(), action))
 }
 
-/// Reports the object stores whose default key can be removed.
+/// Reports the object stores whose default key can be removed, or created again.
 fn unprotected_default_keys(observations: &Observations<'_>) -> Option<Finding> {
     let stores = observations.unprotected_object_stores.join(", ");
-    let message = format!("object stores whose default key is not protected: {stores}");
-    let action = "run 'kes access grant NAME --protect'; see deploy/minio.md";
+    let message =
+        format!("object stores whose default key can be removed, or created again: {stores}");
+    let action = "run 'kes access grant NAME'; see deploy/minio.md";
     (!stores.is_empty()).then(|| Finding::new(Note, "default_key_unprotected", message, action))
 }
 

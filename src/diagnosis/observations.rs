@@ -84,10 +84,14 @@ impl<'a> Observations<'a> {
     /// itself, not in an external keystore.
     pub fn is_ready_cluster_with_keys(&self) -> bool {
         let mut servers = self.surveys.iter().map(|survey| &survey.server);
-        self.failures.is_empty()
-            && servers.all(|server| {
-                server.cluster.is_some() && server.keystore.is_none() && server.not_ready.is_empty()
-            })
+        self.are_servers_ready()
+            && servers.all(|server| server.cluster.is_some() && server.keystore.is_none())
+    }
+
+    /// Returns whether all queried servers have responded, and are ready.
+    pub fn are_servers_ready(&self) -> bool {
+        let mut servers = self.surveys.iter().map(|survey| &survey.server);
+        self.failures.is_empty() && servers.all(|server| server.not_ready.is_empty())
     }
 
     /// Returns whether one of the queried servers is a ready node of a cluster.

@@ -72,6 +72,7 @@ pub(super) const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
 /// The only places that may read environment variables.
 pub(super) const ENVIRONMENT: &[&str] = &[
     "base/build.rs",
+    "base/os/cache.rs",
     "base/tasks/thread_counts.rs",
     "http_client/http_proxy.rs",
     "config/env.rs",

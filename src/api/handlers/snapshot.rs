@@ -195,8 +195,6 @@ fn summary_of(report: &MergeReport) -> MergeSummary {
         deleted: TruncatedKeyList::of(&report.deleted),
         conflicts: TruncatedKeyList::of(&report.conflicts),
         same: report.same as u64,
-        lost: report.has_lost_keys,
-        needed: report.may_be_needed,
         removed: TruncatedKeyList::of(&report.removed),
         reasons: report.reasons.iter().map(ToString::to_string).collect(),
     }

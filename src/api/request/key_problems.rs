@@ -245,6 +245,20 @@ fn missing_key_message(name: &str) -> String {
     format!("key '{name}' does not exist")
 }
 
+/// Explains why the key `name` gives no data keys, if only that fact is known.
+pub(super) fn explain_unusable_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
+    match &api.cluster {
+        Some(cluster) if cluster.has_enabled_key(name) => (
+            ClientProblemKind::Other,
+            format!("key '{name}' cannot generate data keys"),
+        ),
+        Some(cluster) if cluster.has_key(name) => {
+            (ClientProblemKind::DisabledKey, disabled_key_message(name))
+        }
+        _ => explain_missing_key(api, name),
+    }
+}
+
 fn explain_missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
     let Some((at, hours)) = latest_removal(api, name) else {
         return (ClientProblemKind::MissingKey, missing_key_message(name));

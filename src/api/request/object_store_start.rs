@@ -12,7 +12,7 @@
 //! MinIO decrypts its configuration with the default key. A client that may decrypt with an
 //! existing key can therefore start safely, and gets the usual text.
 
-use keswick_access::Refusal;
+use keswick_access::{KeyPart, Refusal};
 use keswick_base::name::KeyName;
 use keswick_keys::Operation;
 
@@ -21,6 +21,7 @@ use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::message::error::ApiError;
 use crate::message::incoming::{Body, BodyReceiver, RequestHead};
 use crate::request::deadline::with_lazy_timeout;
+use crate::request::key_problems;
 use crate::request::routed_request::RoutedRequest;
 
 /// Body of MinIO's first request. Its context is `{}`.
@@ -120,7 +121,12 @@ async fn error_for_denied_creation(
     let check = api.keys().gives_data_keys(name);
     match with_lazy_timeout(request.settings.timeout, check).await {
         Some(Ok(true)) => refusal.into(),
-        Some(Ok(false)) => ApiError::CreateDenied,
+        Some(Ok(false)) => {
+            let (kind, cause) = key_problems::explain_unusable_key(api, name.as_str());
+            api.guard()
+                .log_key_problem(&request.common, kind, KeyPart::Whole, &cause);
+            ApiError::CreateDenied
+        }
         Some(Err(_)) | None => ApiError::KeyStateUnknown,
     }
 }

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::args::GrantArgs;
 use super::client_kind::ClientKind;
-use super::credentials::{Credentials, Written};
+use super::credentials::{ClientSettings, Credentials, Written};
 use super::grant::indented;
 use super::policies;
 use super::preset::Preset;
@@ -121,10 +121,15 @@ pub(super) async fn grant(
             result => result.or_failure(&context)?,
         },
     }
+    let settings = ClientSettings {
+        kind: ClientKind::Application,
+        default_key: None,
+        auto_encrypts: false,
+    };
     let Written {
         changes,
         load_commands,
-    } = credentials.write(name, ClientKind::Application, None, &servers, args)?;
+    } = credentials.write(name, settings, &servers, args)?;
     update_admin_environment();
 
     let directory_text = directory.to_string_lossy();
@@ -245,9 +250,10 @@ pub(super) async fn revoke(
             "identity": identity,
             "existed": true,
             "created": grants,
-            "unconfirmed": unconfirmed,
+            "unconfirmed": unconfirmed.names,
         });
-        return Output::detect().print_json(&report, true);
+        Output::detect().print_json(&report, true)?;
+        return unconfirmed.result();
     }
 
     let policies = grants.policies.iter().map(|name| format!("policy {name}"));
@@ -269,5 +275,6 @@ pub(super) async fn revoke(
              which the admin may know:\n\n{lines}"
         );
     }
-    Output::detect().print(&text)
+    Output::detect().print(&text)?;
+    unconfirmed.result()
 }

@@ -32,8 +32,9 @@ pub(crate) enum AccessCommand {
                   key, and all options that\n\
                   are not given. For a server without a cluster, it prints the section for the \
                   configuration.\n\n\
-                  Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
-                  $ kes access grant --keys 'minio*' --preset object-store --sidecar minio\n    \
+                  Examples:\n    $ kes access grant --keys 'my-app-*' my-app\n    \
+                  $ kes key create minio-default\n    \
+                  $ kes access grant --keys 'minio-*' --preset object-store --sidecar minio\n    \
                   $ kes access grant --kv 'mariadb/*' mariadb\n    \
                   $ kes access grant --preset monitor on-call\n    \
                   $ kes access grant --preset admin alice"
@@ -52,7 +53,8 @@ pub(crate) struct GrantArgs {
     /// Directory for the credentials; APPLICATION-access by default
     #[arg(short, long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
-    /// Replace the rules of an existing policy, for all identities that have it
+    /// Replace the rules of an existing policy, for all identities that have it, or share keys or
+    /// secrets with another application
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Grant the policy to the directory's API key even if that key has no access now, for example
@@ -72,10 +74,13 @@ pub(crate) struct GrantArgs {
     /// MinIO's default key; an existing MinIO must keep its MINIO_KMS_KES_KEY_NAME
     #[arg(long, value_name = "NAME", value_parser = preset::parse_key_name)]
     pub(crate) default_key: Option<String>,
-    /// Protect MinIO's existing default key against removal. If 'cluster.without_quorum' is set,
-    /// also mark the key as essential, so that it still encrypts without a quorum
+    /// Require MinIO's default key, protect it against removal, and deny creating it again. If
+    /// 'cluster.without_quorum' is set, also mark it as essential. This is the default
     #[arg(long)]
     pub(crate) protect: bool,
+    /// Leave MinIO's default key as it is. If the key is lost, MinIO may store plain text
+    #[arg(long, conflicts_with = "protect")]
+    pub(crate) no_protect: bool,
     /// Absolute path to which you copy the directory on the application's hosts, for 'service.env'
     #[arg(long, value_name = "DIR", value_parser = parse_service_directory)]
     pub(crate) service_dir: Option<String>,
@@ -122,7 +127,9 @@ pub(crate) struct AccessListArgs {
     override_usage = "kes access revoke [options] <application>",
     after_help = "Deletes the policy of this name, and removes it from all identities. Keys and \
                   credential files stay.\n\
-                  For an admin, lists the policies and identities that this admin has created.\n\n\
+                  For an admin, lists the policies and identities that this admin has created.\n\
+                  The exit code is 3 if a member has not confirmed the change, and may still serve \
+                  the client.\n\n\
                   Examples:\n    $ kes access revoke my-app"
 )]
 pub(crate) struct RevokeArgs {

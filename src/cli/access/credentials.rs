@@ -52,6 +52,16 @@ pub(super) struct Written {
     pub(super) load_commands: Vec<String>,
 }
 
+/// What the variables of a client depend on.
+#[derive(Clone, Copy)]
+pub(super) struct ClientSettings<'a> {
+    pub(super) kind: ClientKind,
+    /// Set only for a client that may be MinIO.
+    pub(super) default_key: Option<&'a str>,
+    /// Whether to add the variable with which MinIO encrypts every upload.
+    pub(super) auto_encrypts: bool,
+}
+
 /// An application's API key, and the directory for its files.
 pub(super) struct Credentials {
     pub(super) key: ApiKey,
@@ -169,12 +179,11 @@ impl Credentials {
     }
 
     /// Creates the files of the identity that are missing, and replaces the files that describe the
-    /// `servers`. Only a client that may be MinIO has a `default_key`.
+    /// `servers`.
     pub(super) fn write(
         &self,
         application: &str,
-        kind: ClientKind,
-        default_key: Option<&str>,
+        client: ClientSettings<'_>,
         servers: &Servers,
         args: &GrantArgs,
     ) -> Result<Written, Failure> {
@@ -187,11 +196,11 @@ impl Credentials {
         let direct = EnvironmentFile {
             purpose: &format!("Servers and credentials of {application}. Load them with: . ./env"),
             directory: &self.directory_text,
-            sets: kind.variable_sets(self.sidecar.is_some()),
+            sets: client.kind.variable_sets(self.sidecar.is_some()),
             servers: urls,
             api_key_file: API_KEY_FILE,
             ca_file: servers.ca_file.as_deref(),
-            default_key,
+            default_key: client.default_key,
         };
         let connection_changes = self.write_connection_files(&direct, servers, args)?;
 
@@ -207,7 +216,7 @@ impl Credentials {
         } else {
             direct
         };
-        let variable_changes = self.write_variables(file, args)?;
+        let variable_changes = self.write_variables(file, client.auto_encrypts, args)?;
 
         let mut changes = self.changes_to_report(connection_changes, variable_changes);
         if args.no_sidecar && sidecar::remove(&self.directory)? {
@@ -304,6 +313,9 @@ impl Credentials {
     fn create_identity_files(&self) -> Result<bool, Failure> {
         let (private_key, certificate) = key_pair::for_client(&self.key, LONG_LIFETIME)?;
         let mut missing = Vec::new();
+        if self.is_new {
+            missing.extend(files::missing_git_ignore(&self.directory));
+        }
         // Write the API key first, so that a repeated command can complete the directory after a
         // crash.
         for (name, content) in [
@@ -421,12 +433,14 @@ impl Credentials {
     fn write_variables(
         &self,
         file: EnvironmentFile<'_>,
+        auto_encrypts: bool,
         args: &GrantArgs,
     ) -> Result<Vec<String>, Failure> {
         let old = &self.variables;
         let new = old.updated(&Settings {
             file,
             api_key: &self.key,
+            auto_encrypts,
             is_default_key_given: args.default_key.is_some(),
             service_directory: self.service_directory.as_deref(),
             endpoints: &self.endpoints,

@@ -13,6 +13,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keswick_access::authz::policy::Policy;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
@@ -23,11 +24,12 @@ use keswick_wire::routes;
 use tokio::time::{Instant, timeout_at};
 
 use super::policies::{Policies, SEARCH_TIMEOUT, rules_of};
-use super::preset::{Preset, default_key, keys_of, recorded_default_key, with_default_key};
+use super::preset::{Preset, creation_rule, default_key, object_store_keys, recorded_default_key};
 use super::variable_files::VariableFiles;
 use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use crate::failure::{Failure, OrFailure as _};
-use crate::terminal::output::{print_labeled_error, print_note};
+use crate::terminal::output::print_labeled_error;
+use crate::terminal::question::require_confirmation;
 use crate::unchecked::{OrReport as _, Unchecked};
 
 /// Whether a key is protected against removal.
@@ -92,9 +94,7 @@ impl DefaultKeys {
     /// Reads the policies of the object stores, for at most `limit`.
     async fn read_store_policies(client: &Client, limit: Duration) -> Self {
         let mut stores = Policies::within(client, limit).await;
-        stores
-            .found
-            .retain(|policy| Preset::of(policy) == Some(Preset::ObjectStore));
+        stores.found.retain(|policy| !candidates(policy).is_empty());
         Self {
             stores,
             protections: BTreeMap::new(),
@@ -176,6 +176,35 @@ impl DefaultKeys {
         gap.is_unfinished()
     }
 
+    /// Like [`Self::warn_if_store_may_need`], but fails if the key needs a confirmation that
+    /// neither `--yes` nor a user at a terminal can give. `context` is the start of the error
+    /// message.
+    pub(crate) fn guard(&self, name: &str, has_yes: bool, context: &str) -> Result<bool, Failure> {
+        let needs_confirmation = self.warn_if_store_may_need(name);
+        if needs_confirmation {
+            require_confirmation("an object store may need it", has_yes, context)?;
+        }
+        Ok(needs_confirmation)
+    }
+
+    /// Like [`Self::guard`], for a purge. That can't be undone, so it needs a confirmation for
+    /// every key of an object store.
+    pub(crate) fn guard_purge(
+        &self,
+        name: &str,
+        has_yes: bool,
+        context: &str,
+    ) -> Result<(), Failure> {
+        self.guard(name, has_yes, context)?;
+        match self.store_that_decrypts_with(name) {
+            Some(store) => {
+                let reason = format!("the object store {} may have objects of it", quote(store));
+                require_confirmation(&reason, has_yes, context)
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Returns why it is unknown whether a store needs the key `name`, or `None` if that is known.
     fn gap_for(&self, name: &str) -> Option<&Unchecked> {
         if let Some(gap) = &self.stores.gap {
@@ -230,16 +259,19 @@ impl DefaultKeys {
             .map(|store| &*store.name)
     }
 
-    /// Returns the object stores whose default key exists without a protection, as far as they are
-    /// found within `limit`. Also returns why others may be missing.
+    /// Returns the object stores that may create their default key again, or whose default key
+    /// lacks a protection although the keystore `can_protect` it. Searches for at most `limit`, and
+    /// also returns why other stores may be missing.
     pub(crate) async fn unprotected_stores(
         client: &Client,
+        can_protect: bool,
         limit: Duration,
     ) -> (Vec<String>, Option<Unchecked>) {
         let deadline = Instant::now() + limit;
         let mut keys = Self::read_store_policies(client, limit).await;
 
-        let names = keys.stores.found.iter().flat_map(candidates).collect();
+        let stores = keys.stores.found.iter().filter(|_| can_protect);
+        let names = stores.flat_map(candidates).collect();
         let lookup_gap = timeout_at(deadline, keys.look_up(client, names))
             .await
             .unwrap_or_else(|_elapsed| Err(Unchecked::timed_out(limit)))
@@ -249,7 +281,7 @@ impl DefaultKeys {
             .stores
             .found
             .iter()
-            .filter(|store| keys.is_known_unprotected(store))
+            .filter(|store| may_create_default_key(store) || keys.is_known_unprotected(store))
             .map(|store| store.name.clone())
             .collect();
         (unprotected, lookup_gap.or(keys.stores.gap))
@@ -280,135 +312,53 @@ pub(super) async fn existing_key(
     }
 }
 
-/// Returns the keys that may be the default key of the object store with this `policy`.
+/// Returns the keys that may be the default key of the client with this `policy`. The list is empty
+/// unless the client is known to be an object store.
 fn candidates(policy: &PolicyResponse) -> Vec<String> {
-    match recorded_default_key(&policy.allow) {
+    match recorded_default_key(policy) {
         Some(key) => vec![key.to_owned()],
         // A grant derives the default key from the first pattern of '--keys'. The rules are sorted,
         // so any of their patterns may have been the first.
-        None => keys_of(policy).into_iter().map(default_key).collect(),
+        None => object_store_keys(policy)
+            .into_iter()
+            .map(default_key)
+            .collect(),
     }
+}
+
+/// Returns the default key that the `old` policy denies creating, if the `new` rules don't.
+pub(crate) fn unguarded_by<'a>(
+    old: &'a PolicyResponse,
+    new: &WritePolicyRequest,
+) -> Option<&'a str> {
+    let new = Policy::new(new.allow.0.clone(), new.deny.0.clone());
+    recorded_default_key(old)
+        .filter(|key| !may_create_default_key(old) && new.allows(creation_rule(key)))
+}
+
+fn may_create_default_key(store: &PolicyResponse) -> bool {
+    let rules = rules_of(store);
+    candidates(store)
+        .iter()
+        .any(|key| rules.allows(creation_rule(key)))
 }
 
 /// Returns the default key that `policy` records, or else the one that follows from its only key
 /// pattern. Returns `None` if it could be several keys, or if the policy is not known to be that of
 /// an object store.
 pub(super) fn of_policy(policy: &PolicyResponse) -> Option<String> {
-    let is_object_store = recorded_default_key(&policy.allow).is_some()
-        || Preset::of(policy) == Some(Preset::ObjectStore);
+    let is_object_store =
+        recorded_default_key(policy).is_some() || Preset::of(policy) == Some(Preset::ObjectStore);
     match &candidates(policy)[..] {
         [only_key] if is_object_store => Some(only_key.clone()),
         _ => None,
     }
 }
 
-/// Where the name of a default key comes from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum KeyOrigin {
-    /// The user has named the key with `--default-key`.
-    Flag,
-    /// The grant has derived the name from the store's files, policy or key pattern.
-    Derived,
-}
-
-/// Records `key` as the default key in the policy of `store`, so that the commands of every admin
-/// warn before they remove the key. Returns `false` if the policy stays as it is, because the
-/// record is unnecessary or impossible.
-///
-/// A [derived](KeyOrigin::Derived) key never replaces a recorded one, and is recorded only if the
-/// key patterns don't imply it.
-pub(super) async fn record(
-    client: &Client,
-    store: &str,
-    key: &str,
-    origin: KeyOrigin,
-) -> Result<bool, ClientError> {
-    let policy = client.get_policy(store).await?;
-    let recorded = recorded_default_key(&policy.allow);
-    if recorded == Some(key) {
-        return Ok(false);
-    }
-
-    if origin == KeyOrigin::Derived {
-        if let Some(other_key) = recorded {
-            let warning = format!(
-                "these files have the default key '{key}', but the policy records '{other_key}'; \
-                 repeat this command with '--default-key' and the key that MinIO runs with"
-            );
-            print_labeled_error("WARNING:", &warning);
-            return Ok(false);
-        }
-
-        let is_implied_by_patterns = candidates(&policy) == [key];
-        if is_implied_by_patterns {
-            return Ok(false);
-        }
-    }
-    write_record(client, store, policy, key).await
-}
-
-/// Writes the `policy` of `store` back with `key` as its recorded default key. Returns `false` if
-/// the policy must not or cannot be changed.
-async fn write_record(
-    client: &Client,
-    store: &str,
-    policy: PolicyResponse,
-    key: &str,
-) -> Result<bool, ClientError> {
-    let guesses = candidates(&policy);
-    let note_missing_record = |reason: &str| {
-        print_note(&format!(
-            "'kes key rm' will not warn of the default key '{key}': {reason}"
-        ));
-    };
-
-    // Leave a custom policy alone. Also leave one with inactive rules for KV secrets: those grant
-    // nothing now, but writing the policy would activate them.
-    if Preset::of(&policy) != Some(Preset::ObjectStore) || policy.kv_rules_inactive {
-        note_missing_record("the policy is a custom one");
-        return Ok(false);
-    }
-
-    let rules = WritePolicyRequest {
-        allow: with_default_key(&policy.allow, key),
-        deny: policy.deny,
-    };
-    match client.write_policy(store, &rules).await {
-        Ok(()) => Ok(true),
-        // This user can't change the policy through the API. That is harmless if the key is among
-        // the guessed ones, because 'kes key rm' warns of all of those.
-        Err(
-            ClientError::NotClustered
-            | ClientError::Api {
-                status: 403 | 409, ..
-            },
-        ) => {
-            let is_guessable = guesses.iter().any(|guess| guess == key);
-            if !is_guessable {
-                note_missing_record("this command cannot change the policy");
-            }
-            Ok(false)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Warns if the default key `name` is known to be missing, because MinIO would create it.
-pub(super) async fn warn_if_missing(client: &Client, name: &str) {
-    let is_missing = existing_key(client, name).await.map(|key| key.is_none());
-    if is_missing.or_report("whether the default key exists") == Some(true) {
-        let warning = format!(
-            "the default key '{name}' does not exist, so MinIO will create it. If this MinIO has \
-             encrypted data, do not start it until its key is here"
-        );
-        print_labeled_error("WARNING:", &warning);
-    }
-}
-
 /// Warns that a grant for another kind of client drops the default key, if the `policy` or the
 /// `files` have one.
 pub(super) fn warn_of_dropped(policy: Option<&PolicyResponse>, files: &VariableFiles) {
-    let recorded = policy.and_then(|policy| recorded_default_key(&policy.allow));
+    let recorded = policy.and_then(recorded_default_key);
     let implied = policy.and_then(of_policy);
     let in_files = files.default_keys().first().copied();
 
@@ -438,12 +388,6 @@ pub(super) async fn protect_former(
         Err(error) => Err(error),
     };
 
-    // A client error or 501 (Not Implemented) would recur if the command were repeated.
-    let is_permanent = |error: &ClientError| {
-        error
-            .status()
-            .is_some_and(|status| status < 500 || status == 501)
-    };
     let is_changed = matches!(newly_protected, Ok(true));
     let state = match newly_protected {
         Ok(_) => "It is protected against removal".to_owned(),
@@ -466,6 +410,13 @@ pub(super) async fn protect_former(
     Ok(is_changed.then(|| format!("protected the former default key {former} against removal")))
 }
 
+/// Returns whether `error` would recur if the command were repeated.
+fn is_permanent(error: &ClientError) -> bool {
+    error
+        .status()
+        .is_some_and(|status| status < 500 || status == 501)
+}
+
 async fn forbid_removal(client: &Client, name: &str) -> Result<(), ClientError> {
     let edit = KeyEditRequest {
         deletion_allowed: Some(false),
@@ -474,28 +425,30 @@ async fn forbid_removal(client: &Client, name: &str) -> Result<(), ClientError> 
     client.edit_key(name, &edit).await
 }
 
-/// Protects the key `name` against removal, and returns what has changed.
+/// Protects the existing `key` against removal where the keystore can, and returns what has
+/// changed.
 ///
 /// If a node is configured to decrypt without a quorum, this also marks the key as *essential*.
 /// Without a quorum, such a node encrypts only with essential keys, and MinIO must encrypt with its
 /// default key in order to start.
-pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, Failure> {
-    let context = format!("failed to protect the default key {}: ", quote(name));
-    let key = match client.describe_key_with_versions(name).await {
-        Err(error) if error.is_api(404, KEY_NOT_FOUND) => {
-            return Err(Failure::Refused(format!(
-                "{context}it does not exist, and nothing was changed. An existing MinIO needs its \
-                 key here first. For a new one, grant access without '--protect', and repeat this \
-                 command when MinIO has started"
-            )));
-        }
-        key => key.or_failure(&context)?,
-    };
-
+pub(super) async fn protect(
+    client: &Client,
+    name: &str,
+    key: &KeyDescription,
+) -> Result<Vec<String>, Failure> {
     let mut changes = Vec::new();
     if !key.deletion_protected {
-        forbid_removal(client, name).await.or_failure(&context)?;
-        changes.push(format!("protected the key {name} against removal"));
+        let context = format!("failed to protect the default key {}: ", quote(name));
+        match forbid_removal(client, name).await {
+            Ok(()) => changes.push(format!("protected the key {name} against removal")),
+            // The keystore can't protect keys.
+            Err(error) if matches!(error.status(), Some(404 | 501)) => return Ok(changes),
+            Err(error) if is_permanent(&error) => {
+                print_labeled_error("WARNING:", &format!("{context}{error}"));
+                return Ok(changes);
+            }
+            Err(error) => return Err(error).or_failure(&context),
+        }
     }
 
     let context = format!(
@@ -503,7 +456,10 @@ pub(super) async fn protect(client: &Client, name: &str) -> Result<Vec<String>, 
         quote(name)
     );
     // The survey has the report of the responding server, and of each member that it has reached.
-    let survey = client.survey_any().await.or_failure(&context)?;
+    let survey = client.survey_any().await;
+    let Some(survey) = survey.or_report("whether the default key must be essential") else {
+        return Ok(changes);
+    };
     let lacks_mark = survey
         .members
         .iter()

@@ -14,6 +14,7 @@ mod credentials;
 pub(crate) mod default_keys;
 mod grant;
 mod list;
+pub(crate) mod overlap;
 mod policies;
 mod preset;
 mod secrets;
@@ -246,11 +247,12 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
                 "policy": name,
                 "existed": existed,
                 "login_roles": roles,
-                "unconfirmed": unconfirmed,
+                "unconfirmed": unconfirmed.names,
             }),
             true,
         ),
         (false, true) => Output::detect().print(&format!("Ended the access of {}\n", quote(name))),
         (false, false) => Ok(()),
-    }
+    }?;
+    unconfirmed.result()
 }

@@ -82,7 +82,10 @@ impl Preset {
 
     /// Returns the preset that gives exactly the rules of `policy`, or `None` for a custom policy.
     pub(super) fn of(policy: &PolicyResponse) -> Option<Self> {
-        if !policy.deny.is_empty() || policy.allow.is_empty() {
+        // An object store may not create its current or its former default keys.
+        let has_denials = !policy.deny.is_empty();
+        if policy.allow.is_empty() || policy.deny.0.len() != uncreatable_keys(&policy.deny).count()
+        {
             return None;
         }
 
@@ -93,7 +96,7 @@ impl Preset {
             if let Some(rule) = preset.optional_rule_in(policy) {
                 expected.0.insert(rule);
             }
-            expected == policy.allow
+            expected == policy.allow && (!has_denials || *preset == Self::ObjectStore)
         })
     }
 
@@ -104,7 +107,7 @@ impl Preset {
             || !keys_of(policy).is_empty() && secrets::patterns_of(policy).is_empty();
         match self {
             Self::Encrypt if may_have_sidecar() => policy.allow.0.get(SIDECAR_RULE).cloned(),
-            Self::ObjectStore => recorded_default_key(&policy.allow).map(default_key_rule),
+            Self::ObjectStore => recorded_default_key(policy).map(default_key_rule),
             _ => None,
         }
     }
@@ -272,34 +275,52 @@ pub(super) fn default_key(pattern: &str) -> String {
     }
 }
 
+/// Returns the key patterns for which `policy` has all rules of the preset `object-store`, whatever
+/// other rules it has.
+pub(super) fn object_store_keys(policy: &PolicyResponse) -> Vec<&str> {
+    let mut keys = keys_of(policy);
+    keys.retain(|key| {
+        let rules = Preset::ObjectStore.allowed_paths(&[key], &[]);
+        rules.0.is_subset(&policy.allow.0)
+    });
+    keys
+}
+
 /// Returns the rule that records `key` as an object store's default key. A policy has no field for
-/// that, so the name is stored in a rule that allows listing this key. The rule grants nothing new,
-/// because the preset `object-store` allows listing all keys.
+/// that, so the name is stored in a rule that allows listing this key.
 pub(super) fn default_key_rule(key: &str) -> String {
     format!("{}{key}", routes::KEY_LIST)
 }
 
-/// Returns `rules` with `key` as their only recorded default key.
-pub(super) fn with_default_key(rules: &Patterns, key: &str) -> Patterns {
-    let mut changed = rules.clone();
-    if let Some(former) = recorded_default_key(rules) {
-        changed.0.remove(&default_key_rule(former));
-    }
-    changed.0.insert(default_key_rule(key));
-    changed
+/// Returns the `deny` rule that makes MinIO exit if its default `key` is missing. MinIO would
+/// otherwise create another key, and store plain text.
+pub(super) fn creation_rule(key: &str) -> String {
+    format!("{}{key}", routes::KEY_CREATE)
 }
 
-/// Returns the key of the [`default_key_rule`] among `rules`, or `None` if they record no key.
-pub(super) fn recorded_default_key(rules: &Patterns) -> Option<&str> {
-    let listed = rules
+/// Iterates over the keys that have a [`creation_rule`] in `deny`.
+pub(super) fn uncreatable_keys(deny: &Patterns) -> impl Iterator<Item = &str> {
+    deny.0
+        .iter()
+        .filter_map(|rule| rule.strip_prefix(routes::KEY_CREATE))
+        .filter(|name| is_valid_key_name(name))
+}
+
+/// Returns the key of the [`default_key_rule`] in `policy`, or `None` if it records no key.
+///
+/// A hand-written rule may look the same. So the rule counts only beside the key's
+/// [`creation_rule`], or beside a rule for listing all keys, which makes it useless otherwise.
+pub(super) fn recorded_default_key(policy: &PolicyResponse) -> Option<&str> {
+    let listed = policy
+        .allow
         .0
         .iter()
         .filter_map(|rule| rule.strip_prefix(routes::KEY_LIST))
         .collect::<Vec<_>>();
-    // The rules are sorted, so the preset's own rule for listing all keys comes first.
+    // The rules are sorted, so the rule for listing all keys comes first.
     match listed[..] {
         ["*", key] if is_valid_key_name(key) => Some(key),
-        _ => None,
+        _ => uncreatable_keys(&policy.deny).find(|key| listed.contains(key)),
     }
 }
 

@@ -42,6 +42,10 @@ pub(super) const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
 /// Variable that keeps the value of `--endpoints` for a repeated command.
 pub(super) const ENDPOINTS_VARIABLE: &str = "KES_SERVICE_ENDPOINTS";
 
+/// Line with which MinIO encrypts uploads to buckets without a rule. A grant writes it only once,
+/// so that the operator can change or remove it.
+const AUTO_ENCRYPTION: &str = "MINIO_KMS_AUTO_ENCRYPTION=on";
+
 /// Variable whose value is an identity, if `kes identity aws` has printed it.
 const AWS_KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 
@@ -52,6 +56,8 @@ const AWS_VARIABLES: [&str; 2] = [AWS_KEY_ID, "AWS_SECRET_ACCESS_KEY"];
 pub(super) struct Settings<'a> {
     pub(super) file: EnvironmentFile<'a>,
     pub(super) api_key: &'a ApiKey,
+    /// Whether to add [`AUTO_ENCRYPTION`].
+    pub(super) auto_encrypts: bool,
     /// Whether the user has given `--default-key`. Without that flag, `env` keeps a line in which
     /// the user computes the default key.
     pub(super) is_default_key_given: bool,
@@ -239,6 +245,9 @@ impl VariableFiles {
         } else {
             kept_lines.retain(|line| !sets_only_default_key(line));
         }
+
+        let export = format!("export {AUTO_ENCRYPTION}");
+        kept_lines.extend(settings.auto_encrypts.then_some(&*export));
         join_lines(&[&file.for_shell()], &kept_lines)
     }
 
@@ -264,6 +273,7 @@ impl VariableFiles {
         let kept_lines = text_of(&self.service)
             .lines()
             .filter(|line| self.may_keep(line) && !sets_generated_variable(line))
+            .chain(settings.auto_encrypts.then_some(AUTO_ENCRYPTION))
             .collect::<Vec<_>>();
         join_lines(&parts, &kept_lines)
     }

@@ -10,7 +10,7 @@ use keswick_base::disk_budget::DiskBudget;
 use keswick_base::os::atomic_file::parent_of;
 use keswick_base::os::device::{DiskSpace, device_of};
 use keswick_base::os::files::{self, FileError};
-use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, sync_parent};
+use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::os::{image_volume, system};
 
 use crate::terminal::units::size;
@@ -47,14 +47,15 @@ fn reserved_bytes(folder: &Path, disk: DiskSpace) -> u64 {
 
 /// Creates `folder`, but not its parents, and removes the unfinished files of killed jobs.
 pub(super) fn prepare(folder: &Path) -> Result<(), FileError> {
-    match system::create_private_directory(folder) {
-        Ok(()) => sync_parent(folder),
-        // The folder exists already. In a container, check that its files will outlive the
-        // container.
-        Err(_) if folder.is_dir() => image_volume::check_mounted(folder),
-        Err(error) => Err(error),
+    if folder.is_dir() {
+        // In a container, check that the files will outlive the container.
+        image_volume::check_mounted(folder).map_err(files::failed("create", folder))?;
+    } else {
+        let git_ignore = files::missing_git_ignore(folder);
+        let created = files::create_tree(&[folder.to_owned()], git_ignore.as_slice());
+        // Another job may have been faster.
+        created.or_else(|error| if folder.is_dir() { Ok(()) } else { Err(error) })?;
     }
-    .map_err(files::failed("create", folder))?;
 
     let entries = fs::read_dir(folder).map_err(files::failed("read", folder))?;
     for entry in entries.flatten().filter(is_abandoned) {

@@ -110,14 +110,6 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
 }
 
 fn print_warnings(saved: &SavedSnapshot) {
-    // `kept` is set if an earlier snapshot at the same path was renamed instead of replaced.
-    if let Some(kept) = &saved.kept {
-        let path = kept.path.display();
-        let reason = &kept.reason;
-        let warning = format!("the old snapshot is kept as {path}: {reason}");
-        print_labeled_error("WARNING:", &warning);
-    }
-
     if let Some(old) = &saved.old {
         print_labeled_error(
             "WARNING:",

@@ -160,10 +160,7 @@ impl BucketPath {
         }
 
         if exists(&self.name) && !force {
-            return Err(ClientError::NoSnapshot {
-                path: self.url().into(),
-                reason: "the object exists".to_owned(),
-            });
+            return Err(ClientError::SnapshotExists(self.url().into()));
         }
 
         let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(write_error);

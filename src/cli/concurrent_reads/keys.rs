@@ -56,7 +56,7 @@ impl KeyLocation {
 /// Limits the rate of requests that reach the keystore through another program, such as MinIO.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct KeystoreThrottle {
-    is_active: bool,
+    pub(crate) is_active: bool,
 }
 
 impl KeystoreThrottle {

@@ -20,10 +20,10 @@ use crate::args::flags::{ColorFlag, ConnectionFlags, DirectoryFlag};
                   support.tar\n    \
                   $ kes diagnose --store myminio\n    \
                   $ kes diagnose --store myminio/invoices --all-objects --out problems.jsonl\n    \
-                  $ kes diagnose --store myminio --all-objects --skip-log --resume scan.progress"
+                  $ kes diagnose --store myminio --all-objects --resume scan.progress"
 )]
 pub(crate) struct DiagnoseArgs {
-    /// Also write a tar archive for a support request, without secrets
+    /// Also write a new tar archive for a support request, without secrets
     #[arg(long, value_name = "FILE")]
     pub(crate) bundle: Option<PathBuf>,
     /// Examine the sidecar that runs on this host with this directory
@@ -53,7 +53,7 @@ pub(crate) struct DiagnoseArgs {
     /// With '--store', also read the objects in remote tiers, which may charge for that
     #[arg(long, requires = "store")]
     pub(crate) read_tiers: bool,
-    /// With '--store', leave out MinIO's log, each read of which makes MinIO log more
+    /// With '--store', leave out MinIO's log, which is otherwise read once after each of its starts
     #[arg(long, requires = "store")]
     pub(crate) skip_log: bool,
     /// Print JSON

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::os::os_error;
-use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, existing_start};
+use keswick_base::os::output_file::{OutputFile, PRIVATE};
 use keswick_base::text::printable::escape_lines_for_display;
 use keswick_base::text::redaction::redact_keys;
 use keswick_diagnosis::Observations;
@@ -68,18 +68,9 @@ pub(crate) fn write(
     })
 }
 
-/// Writes `archive` to `path`. Replaces only an empty file or an earlier bundle.
+/// Writes `archive` to `path`. Replaces only an empty file.
 fn save(path: &Path, archive: &[u8]) -> io::Result<()> {
-    let mut file = OutputFile::create(path, PRIVATE, IfExists::Replace)?;
-    // `file` replaces the existing file only in `finish`, so the old content can still be checked.
-    // A tar archive starts with the name of its first file, which in a bundle begins with `FOLDER`.
-    let start = existing_start(file.path(), FOLDER.len())?;
-    if !start.is_empty() && start != FOLDER.as_bytes() {
-        return Err(io::Error::other(
-            "the file exists, and is not a support bundle",
-        ));
-    }
-
+    let mut file = OutputFile::create_unless_used(path, PRIVATE)?;
     file.write_all(archive)?;
     file.finish()
 }

@@ -87,9 +87,11 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     // therefore be protected against removal. `default_keys_gap` is the reason why the check of
     // that protection is incomplete, if it is.
     let mut default_keys_gap = None;
-    if observations.is_ready_cluster_with_keys() {
+    if args.sidecar.is_none() && observations.are_servers_ready() {
+        let can_protect = observations.is_ready_cluster_with_keys();
         (observations.unprotected_object_stores, default_keys_gap) =
-            DefaultKeys::unprotected_stores(&connection.client, DEFAULT_KEYS_TIMEOUT).await;
+            DefaultKeys::unprotected_stores(&connection.client, can_protect, DEFAULT_KEYS_TIMEOUT)
+                .await;
     }
 
     let mut findings = diagnose(&observations);

@@ -69,3 +69,22 @@ pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
     // If the table is too wide for the terminal, print each row as a record instead.
     output.fit_table(table, HEADER, &rows)
 }
+
+/// Returns the identities that have the `policy`.
+pub(crate) async fn with_policy(client: &Client, policy: &str) -> Result<Vec<String>, ClientError> {
+    let names = client.list_identities(/* prefix */ "").await?;
+    select_with_policy(client, &names, policy).await
+}
+
+/// Describes each of the identities `names`, and returns those that have the `policy`.
+pub(crate) async fn select_with_policy(
+    client: &Client,
+    names: &[String],
+    policy: &str,
+) -> Result<Vec<String>, ClientError> {
+    let entries = describe(client, names).await?;
+    let assigned = entries
+        .into_iter()
+        .filter(|entry| entry.description.policy == policy);
+    Ok(assigned.map(|entry| entry.identity).collect())
+}

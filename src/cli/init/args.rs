@@ -14,7 +14,7 @@ use crate::args::flags::ConnectionFlags;
     override_usage = "kes init [options] [<directory>]",
     after_help = "The directory is 'kes-cluster' by default, and must be missing or empty. Nothing \
                   is started.\n\n\
-                  Examples:\n    $ kes init --audit\n    $ kes init --nodes 3 trial\n    \
+                  Examples:\n    $ kes init\n    $ kes init --nodes 3 trial\n    \
                   $ kes init --from kes-cluster restored\n    \
                   $ kes init --hosts node1.example.org,node2.example.org,node3.example.org \
                   production"
@@ -34,9 +34,13 @@ pub(crate) struct InitArgs {
         value_parser = value_parser!(u16).range(1..=i64::from(PORT_MAX))
     )]
     pub(crate) port: Option<u16>,
-    /// Record the clients' requests in an audit log of at most 1 GiB on each node
+    /// Record the clients' requests in an audit log of at most 1 GiB on each node. This is the
+    /// default, but '--from' keeps the former setting
     #[arg(long)]
     pub(crate) audit: bool,
+    /// Write no audit log
+    #[arg(long, conflicts_with = "audit")]
+    pub(crate) no_audit: bool,
     /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this
     /// directory of 'kes init'
     #[arg(long, value_name = "DIR")]

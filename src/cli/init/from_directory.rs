@@ -96,6 +96,8 @@ pub(super) fn prepare(
         move_data(&mut config, former, node)?;
         if args.audit {
             ensure_audit_file(&mut config, node)?;
+        } else if args.no_audit {
+            config.comment_out("audit", "# ")?;
         }
         new_directory.add_named_files(&mut config, former, node)?;
 
@@ -541,10 +543,16 @@ impl NewDirectory<'_> {
             .keys()
             .map(|file| root.join(file))
             .collect::<Vec<_>>();
+        let git_ignore = files::missing_git_ignore(root);
         let contents = paths
             .iter()
             .map(PathBuf::as_path)
             .zip(self.files.values().map(SecretBytes::expose))
+            .chain(
+                git_ignore
+                    .iter()
+                    .map(|(path, text)| (&**path, text.expose().as_bytes())),
+            )
             .collect::<Vec<_>>();
         files::create_tree_of_bytes(&directories(root, nodes), &contents)?;
         make_certificates_public(root);

@@ -53,7 +53,7 @@ use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::failure::Failure;
 use super::identity::{IdentityError, api_key_line};
-use super::terminal::output::{Output, print_note, print_warnings, with_warnings};
+use super::terminal::output::{Output, print_warnings, with_warnings};
 
 pub(crate) const ROOT_KEY_FILE: &str = "root.key";
 
@@ -177,18 +177,13 @@ fn write_directory(
 ) -> Result<(), Failure> {
     files::create_tree(
         &directories(root, nodes),
-        &generate(nodes, directory, root_key, args.audit)?,
+        &generate(nodes, directory, root_key, !args.no_audit)?,
     )?;
     make_certificates_public(root);
     // Write the inventory, which lists the hosts for Ansible.
     print_warnings(inventory::update(root, None));
 
     root_key_report::print(&NodeConfig::read_all(root)?);
-    if !args.audit {
-        print_note(
-            "the audit log is off; use 'kes init --audit', or see 'Turn it on' in operate/audit.md",
-        );
-    }
     Ok(())
 }
 
@@ -224,7 +219,7 @@ fn generate(
     let admin = ApiKey::generate().map_err(IdentityError::from)?;
     let authority = new_authority()?;
 
-    let mut files = Vec::new();
+    let mut files = Vec::from_iter(files::missing_git_ignore(Path::new(directory)));
     let mut add = |name: &str, text: &str| {
         files.push((
             Path::new(directory).join(name),

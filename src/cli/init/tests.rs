@@ -21,6 +21,7 @@ fn init_with(
     let args = InitArgs {
         snapshot: None,
         audit: false,
+        no_audit: false,
         root_key,
         nodes: None,
         from: None,
@@ -62,6 +63,7 @@ fn only_the_certificates_for_clients_are_public() {
     let args = InitArgs {
         snapshot: None,
         audit: false,
+        no_audit: false,
         root_key: None,
         nodes: None,
         from: Some(first.clone()),
@@ -143,6 +145,7 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
             port: None,
             from: Some(path("old")),
             audit: false,
+            no_audit: false,
             root_key: None,
             rest,
         };

@@ -399,7 +399,7 @@ pub(crate) struct KeyVersionPurgeArgs {
 /// The `--yes` flag of the commands that may ask before they remove or disable something.
 #[derive(Args)]
 pub(crate) struct YesFlag {
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation; a script needs this for a key that an object store may need
     #[arg(short, long, visible_alias = "force", visible_short_alias = 'f')]
     pub(crate) yes: bool,
 }

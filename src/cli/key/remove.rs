@@ -1,7 +1,7 @@
 //! `kes key rm`: removes keys, and prints how to restore them.
 //!
 //! A *removed* key can be restored until it is *purged*. The *default key* of an object store such
-//! as MinIO also encrypts its users and settings, so the command warns before it removes that key.
+//! as MinIO also encrypts its users and settings, so its removal needs a confirmation.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::quoting::quote;
@@ -31,14 +31,14 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     Arguments::new("kes key rm", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
 
-    // For compatibility, scripts get neither a prompt nor a hint.
+    // For compatibility, scripts get neither a hint nor, for an ordinary key, a prompt.
     let is_interactive = is_interactive_session();
     let default_keys = DefaultKeys::find(&client, names).await;
 
     each_with_progress("Removing", names, async |name| {
         let context = format!("failed to remove key {}: ", quote(name));
-        let may_be_default_key = default_keys.warn_if_store_may_need(name);
-        if is_interactive
+        let may_be_default_key = default_keys.guard(name, args.question.yes, &context)?;
+        if (is_interactive || may_be_default_key)
             && !args.question.yes
             && !confirm_removal(&client, name, may_be_default_key).await?
         {

@@ -20,10 +20,8 @@ use crate::access::default_keys::DefaultKeys;
 use crate::args::positional::Arguments;
 use crate::args::{KeyPurgeArgs, KeyRestoreArgs, ListArgs};
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{
-    Output, is_interactive_session, print_note, print_stderr, report_change,
-};
-use crate::terminal::question::prompt_yes_no;
+use crate::terminal::output::{Output, print_note, print_stderr, report_change};
+use crate::terminal::question::{can_ask, prompt_yes_no};
 use crate::terminal::time;
 use crate::unchecked::OrReport as _;
 use crate::{connect, ls};
@@ -144,10 +142,9 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     }
     let id = id?;
 
-    // Warn if an object store, such as MinIO, still needs the key as its default key.
     DefaultKeys::find(&client, &[name])
         .await
-        .warn_if_store_may_need(name);
+        .guard_purge(name, args.question.yes, &context)?;
     if !args.question.yes && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }
@@ -168,11 +165,11 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     )
 }
 
-/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session
-/// is not interactive.
+/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if there is
+/// no user to ask.
 pub(crate) async fn confirm_purge(subject: &str) -> Result<bool, Failure> {
     let question = format!("Remove {subject} for good? It cannot be restored afterwards.");
-    Ok(!is_interactive_session() || confirm_or_keep(&question, subject).await?)
+    Ok(!can_ask() || confirm_or_keep(&question, subject).await?)
 }
 
 /// Returns whether the user confirms `question`. Otherwise reports that `subject` was kept.

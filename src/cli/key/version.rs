@@ -2,7 +2,7 @@
 //!
 //! A rotation adds a *version* to a key. A *removed* key or version can be restored until it is
 //! *purged*. The *default key* of an object store such as MinIO also encrypts its users and
-//! settings, so these commands warn before they make one of its versions unusable.
+//! settings, so these commands need a confirmation to make one of its versions unusable.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +29,7 @@ use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
     is_interactive_session, print_labeled_error, print_note, report_change,
 };
+use crate::terminal::question::require_confirmation;
 use crate::unchecked::{OrReport as _, Unchecked};
 use crate::{connect, unconfirmed};
 
@@ -48,24 +49,25 @@ async fn disable_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
     let (name, number, subject) = (version.name, version.number, &version.subject);
     let client = connect::connect(&args.keys.connection)?.client;
 
-    let may_be_default_key = warn_if_default_key(&client, name).await;
-    let must_ask = may_be_default_key && !args.question.yes && is_interactive_session();
+    let may_be_default_key = version
+        .guard_default_key(&client, args.question.yes)
+        .await?;
+    let must_ask = may_be_default_key && !args.question.yes;
     if must_ask && !confirm_or_keep(&format!("Disable {subject}?"), subject).await? {
         return Ok(());
     }
 
     let result = client.disable_key(name, Some(number)).await;
-    if result.is_ok() {
-        // A member that has not confirmed the change may still use the version.
-        unconfirmed::warn_of_members(&client).await;
-        if number == FIRST_VERSION && is_signing_key(&client, name).await {
-            print_note(
-                "clients of the AWS KMS API can no longer use this signing key, because they need \
-                 version 1",
-            );
-        }
+    version.report(result, "disabled", &format!("Disabled {subject}"))?;
+
+    if number == FIRST_VERSION && is_signing_key(&client, name).await {
+        print_note(
+            "clients of the AWS KMS API can no longer use this signing key, because they need \
+             version 1",
+        );
     }
-    version.report(result, "disabled", &format!("Disabled {subject}"))
+    // A member that has not confirmed the change may still use the version.
+    unconfirmed::warn_of_members(&client).await.result()
 }
 
 async fn enable_version(args: &NamesArgs) -> Result<(), Failure> {
@@ -82,9 +84,17 @@ async fn remove_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
     let (name, subject) = (version.name, &version.subject);
     let client = connect::connect(&args.keys.connection)?.client;
 
-    let may_be_default_key = warn_if_default_key(&client, name).await;
+    let may_be_default_key = version
+        .guard_default_key(&client, args.question.yes)
+        .await?;
+    // The default key of a store whose access is revoked can be recognized only by its protection.
+    let is_protected = is_protected(&client, name).await;
+    if is_protected {
+        require_confirmation("the key is protected", args.question.yes, &version.context)?;
+    }
     if !args.question.yes
-        && !confirm_version_removal(&client, name, subject, may_be_default_key).await?
+        && !confirm_version_removal(&client, name, subject, may_be_default_key || is_protected)
+            .await?
     {
         return Ok(());
     }
@@ -110,7 +120,11 @@ async fn purge_version(args: &KeyVersionPurgeArgs) -> Result<(), Failure> {
     let mut request = version.request(&client, args.id.as_deref()).await?;
     request.skip_member_check = args.members.skip_member_check;
 
-    warn_if_default_key(&client, name).await;
+    DefaultKeys::find(&client, &[name]).await.guard_purge(
+        name,
+        args.question.yes,
+        &version.context,
+    )?;
     warn_of_recent_requests(&client, name, number).await;
     if !args.question.yes && !confirm_purge(subject).await? {
         return Ok(());
@@ -158,6 +172,13 @@ impl<'a> SelectedVersion<'a> {
             context,
             json: args.json,
         })
+    }
+
+    /// Applies [`DefaultKeys::guard`] to the key of this version.
+    async fn guard_default_key(&self, client: &Client, has_yes: bool) -> Result<bool, Failure> {
+        DefaultKeys::find(client, &[self.name])
+            .await
+            .guard(self.name, has_yes, &self.context)
     }
 
     /// Builds the request to restore or purge this version. With `id_prefix`, the version belongs
@@ -210,6 +231,16 @@ impl<'a> SelectedVersion<'a> {
     }
 }
 
+/// Returns whether the key `name` is known to be protected against removal.
+async fn is_protected(client: &Client, name: &str) -> bool {
+    let rights = Rights::of(client).await.unwrap_or_default();
+    rights.require(routes::KEY_DESCRIBE, name).is_ok()
+        && client
+            .describe_key_with_versions(name)
+            .await
+            .is_ok_and(|key| key.deletion_protected)
+}
+
 /// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may
 /// be final, or if the key may be the default key of an object store.
 async fn confirm_version_removal(
@@ -218,7 +249,7 @@ async fn confirm_version_removal(
     subject: &str,
     may_be_default_key: bool,
 ) -> Result<bool, Failure> {
-    if !is_interactive_session() {
+    if !is_interactive_session() && !may_be_default_key {
         return Ok(true);
     }
 
@@ -235,13 +266,6 @@ async fn confirm_version_removal(
             confirm_or_keep(&question, subject).await
         }
     }
-}
-
-/// Prints a warning if `name` is the default key of an object store. Returns whether it may be one.
-async fn warn_if_default_key(client: &Client, name: &str) -> bool {
-    DefaultKeys::find(client, &[name])
-        .await
-        .warn_if_store_may_need(name)
 }
 
 /// The diagnostic reports that the nodes have provided.

@@ -11,17 +11,16 @@ pub(crate) enum PolicyCommand {
     #[command(
         override_usage = "kes policy create [options] <name> <file> | -",
         after_help = "The file is a JSON object with the path lists 'allow' and 'deny'.\n\n\
-                      Examples:\n    $ kes policy create my-app my-app.json\n    \
-                      $ kes policy show my-app | kes policy create my-copy -"
+                      Examples:\n    $ kes policy create my-app my-app.json"
     )]
-    Create(NamesArgs),
-    /// Assign a policy to identities, replacing their current one (cluster only)
+    Create(PolicyChangeArgs),
+    /// Assign a policy to identities (cluster only)
     #[command(
         override_usage = "kes policy assign [options] <name> <identity>...",
         after_help = "Examples:\n    $ kes policy assign my-app \"$(kes identity of \
                       my-app.apikey)\""
     )]
-    Assign(NamesArgs),
+    Assign(PolicyChangeArgs),
     /// Show a policy's creator, creation time and identities
     #[command(
         override_usage = "kes policy info [options] <name>",
@@ -38,9 +37,7 @@ pub(crate) enum PolicyCommand {
     /// Delete policies (cluster only)
     #[command(
         aliases = ["delete", "remove"], override_usage = "kes policy rm [options] <name>...",
-        after_help = "On a terminal, policies that are assigned to identities are deleted only \
-                      with '--force'.\n\n\
-                      Examples:\n    $ kes policy rm my-app"
+        after_help = "Examples:\n    $ kes policy rm my-app"
     )]
     Rm(PolicyRmArgs),
     /// Show the rules of a policy
@@ -49,6 +46,16 @@ pub(crate) enum PolicyCommand {
         after_help = "Examples:\n    $ kes policy show my-app"
     )]
     Show(PolicyShowArgs),
+}
+
+/// Arguments of `kes policy create` and `kes policy assign`.
+#[derive(Args)]
+pub(crate) struct PolicyChangeArgs {
+    #[command(flatten)]
+    pub(crate) names: NamesArgs,
+    /// Make the change even if it takes rights from a client, or shares keys with another policy
+    #[arg(short, long)]
+    pub(crate) force: bool,
 }
 
 /// Arguments of `kes policy info`.

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::path::Path;
 
+use keswick_access::authz::pattern::Pattern;
 use keswick_access::authz::policy::Policy;
 use keswick_api::ineffective_rules;
 use keswick_base::identity::Identity;
@@ -13,7 +14,7 @@ use keswick_base::os::files::{self, FileError};
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::{decoding, user_input};
-use keswick_client::ClientError;
+use keswick_client::{Client, ClientError};
 use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::message_texts::is_policy_in_use;
 use keswick_wire::policy::{Patterns, PolicyResponse};
@@ -23,13 +24,15 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::access::admins::note_remaining_grants;
+use crate::access::{default_keys, overlap};
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::connect::rights::{existing_identity, existing_policy};
 use crate::failure::{Failure, OrFailure};
+use crate::identity::assignments;
 use crate::terminal::output::{print_labeled_error, report_change};
-use crate::unchecked::OrReport as _;
+use crate::unchecked::{OrReport as _, Unchecked};
 use crate::unconfirmed::{self, change_each};
 
 /// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and
@@ -60,13 +63,17 @@ pub(crate) enum PolicyFileError {
     #[error("{} in 'allow' has the value false, but would be allowed; remove it, or move it to \
              'deny'", quote(.0))]
     AllowedDespiteFalse(String),
+    /// A rule in `deny` has a wildcard before its end, and so matches no request.
+    #[error("{} in 'deny' would deny nothing, because only a '*' at the end is a wildcard",
+            quote(.0))]
+    InnerWildcard(String),
     /// `allow` or `deny` has the wrong JSON type.
     #[error("'allow' and 'deny' must be lists of paths, or objects with paths as names")]
     Shape,
 }
 
 /// Runs `kes policy create`. An existing policy with the same name is replaced.
-pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
+pub(crate) async fn create(args: &NamesArgs, force: bool) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes policy create", &args.rest);
     let name = arguments.required("policy name")?;
     let file = arguments.required("policy file")?;
@@ -82,21 +89,48 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let context = format!("failed to create policy {}: ", quote(name));
-    // Read the policy that is about to be replaced. A failure only costs a warning, and is reported
-    // after the write.
-    let old_policy = existing_policy(&client, name).await;
+    let old_policy = look_up(
+        existing_policy(&client, name).await,
+        "which rules this replaces",
+        force,
+        &context,
+    )?;
+    let withdrawn = old_policy
+        .as_ref()
+        .map(|old| withdrawn_rules(old, &policy))
+        .unwrap_or_default();
+    if !force && !withdrawn.is_empty() && is_in_use(&client, name).await.or_failure(&context)? {
+        return Err(Failure::Refused(format!(
+            "{context}clients have this policy, and would lose the rules {}; use '--force' to \
+             replace it",
+            withdrawn.join(", ")
+        )));
+    }
+    if let Some(key) = old_policy
+        .as_ref()
+        .and_then(|old| default_keys::unguarded_by(old, &policy))
+        && !force
+    {
+        return Err(Failure::Refused(format!(
+            "{context}the object store could create its default key '{key}' again, and then store \
+             plain text; keep that 'deny' rule, or use '--force'"
+        )));
+    }
+    overlap::check(&client, name, old_policy.as_ref(), &policy, force)
+        .await
+        .map_err(|problem| Failure::Refused(format!("{context}{problem}")))?;
+
     client
         .write_policy(name, &policy)
         .await
         .or_failure(&context)?;
 
-    // The policy is stored, and the remaining steps only print warnings. The first names the
-    // cluster members that have not applied the change yet. If a check fails, `or_report` prints
-    // that, and returns `None`.
-    unconfirmed::warn_of_members(&client).await;
-    // The inner `Option` is `None` if there was no policy with this name.
-    if let Some(Some(old_policy)) = old_policy.or_report("which rules this has replaced") {
-        warn_of_removed_rules(&old_policy, &policy);
+    // The policy is stored, and the remaining steps only print warnings.
+    let unconfirmed = unconfirmed::warn_of_members(&client).await;
+    let mut is_restricted = !withdrawn.is_empty();
+    if let Some(old_policy) = &old_policy {
+        warn_of_removed_rules(old_policy, &policy);
+        is_restricted |= !policy.deny.0.is_subset(&old_policy.deny.0);
     }
 
     let policy = Policy::new(policy.allow.0, policy.deny.0);
@@ -117,7 +151,56 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     }
 
     let line = format!("Stored policy {}", quote(name));
-    report_change(args.json, &line, &json!({ "name": name }))
+    report_change(args.json, &line, &json!({ "name": name }))?;
+    if is_restricted {
+        unconfirmed.result()
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns what a change would replace, according to a `lookup` that answers `question`. Fails if
+/// the lookup has failed, unless `force` is set or this user can never make the lookup.
+fn look_up<T>(
+    lookup: Result<Option<T>, Unchecked>,
+    question: &str,
+    force: bool,
+    context: &str,
+) -> Result<Option<T>, Failure> {
+    match lookup {
+        Err(gap) if gap.is_unfinished() && !force => {
+            Err(Failure::Refused(format!("{context}{gap}")))
+        }
+        lookup => Ok(lookup.or_report(question).flatten()),
+    }
+}
+
+/// Returns the `allow` rules of the `old` policy that no rule of the `new` one includes, in quotes.
+fn withdrawn_rules(old: &PolicyResponse, new: &WritePolicyRequest) -> Vec<String> {
+    let allowed = Policy::new(new.allow.0.clone(), Vec::<String>::new());
+    old.allow
+        .0
+        .difference(&new.allow.0)
+        .filter(|rule| !allowed.allows(rule))
+        .map(|rule| quote(rule))
+        .collect()
+}
+
+/// Returns whether an identity or a login role has the policy `name`. Also returns `true` if the
+/// user may not find that out.
+async fn is_in_use(client: &Client, name: &str) -> Result<bool, ClientError> {
+    let search = async {
+        let has_roles = client
+            .roles_and_admins(name)
+            .await?
+            .login_roles
+            .contains_key(name);
+        Ok::<_, ClientError>(has_roles || !assignments::with_policy(client, name).await?.is_empty())
+    };
+    match search.await {
+        Err(error) if error.status() == Some(403) => Ok(true),
+        result => result,
+    }
 }
 
 /// Warns of the rules of the `replaced` policy that the `new` one lacks. The user may not know of
@@ -140,7 +223,7 @@ fn warn_of_removed_rules(replaced: &PolicyResponse, new: &WritePolicyRequest) {
 }
 
 /// Runs `kes policy assign`.
-pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
+pub(crate) async fn assign(args: &NamesArgs, force: bool) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes policy assign", &args.rest);
     let policy = arguments.required("policy name")?;
     let first = arguments.required("identity")?;
@@ -148,13 +231,31 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
     let others = std::iter::from_fn(|| arguments.optional());
     let identities: Vec<_> = std::iter::once(first).chain(others).collect();
-    change_each(&client, &identities, async |identity| {
+    let mut has_replaced = false;
+    let result = change_each(&client, &identities, async |identity| {
         let identity = user_input::trim_input(identity);
         let context = format!(
             "failed to assign policy {} to {}: ",
             quote(policy),
             quote(identity)
         );
+        let is_key_hash = Identity::from_user_input(identity).is_key_hash();
+        let lookup = if is_key_hash {
+            existing_identity(&client, identity).await
+        } else {
+            Ok(None)
+        };
+        let former = look_up(lookup, "which policy this replaces", force, &context)?;
+        // The server itself refuses to give an admin a policy.
+        if let Some(former) = former.filter(|former| !former.admin && former.policy != policy) {
+            if !force {
+                return Err(Failure::Refused(format!(
+                    "{context}it has the policy {}; use '--force' to replace that",
+                    quote(&former.policy)
+                )));
+            }
+            has_replaced = true;
+        }
         client
             .assign_policy(policy, identity)
             .await
@@ -167,7 +268,7 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
             &json!({ "identity": identity, "policy": policy }),
         )?;
 
-        if !Identity::from_user_input(identity).is_key_hash() {
+        if !is_key_hash {
             let warning = format!(
                 "no client can have the identity {}, because an identity is 64 hexadecimal digits. \
                  Undo this with 'kes identity rm'; 'kes access grant' gives an application access",
@@ -177,7 +278,13 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
         }
         Ok(())
     })
-    .await
+    .await;
+
+    match result {
+        // A new assignment withdraws nothing, and a member catches up before it denies a request.
+        Err(Failure::Unconfirmed) if !has_replaced => Ok(()),
+        result => result,
+    }
 }
 
 /// Runs `kes policy rm`. With `only_unused`, a policy that is still assigned to identities is kept.
@@ -280,7 +387,12 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     for Patterns(patterns) in [&mut policy.allow, &mut policy.deny] {
         *patterns = patterns.iter().map(|rule| rule.trim().to_owned()).collect();
     }
-    Ok(policy)
+
+    let is_glob = |rule: &&String| Pattern::from(rule.as_str()).looks_like_glob();
+    match policy.deny.0.iter().find(is_glob) {
+        Some(rule) => Err(PolicyFileError::InnerWildcard(rule.clone())),
+        None => Ok(policy),
+    }
 }
 
 /// The members of a JSON object in their order, including repeated names. The type is its own
@@ -318,8 +430,8 @@ mod tests {
         let command = crate::args::usage::parse(&arguments).map(|cli| cli.command);
         let result = match command {
             Ok(Some(Command::Policy { command })) => match command {
-                PolicyCommand::Create(args) => create(&args).await,
-                PolicyCommand::Assign(args) => assign(&args).await,
+                PolicyCommand::Create(args) => create(&args.names, args.force).await,
+                PolicyCommand::Assign(args) => assign(&args.names, args.force).await,
                 PolicyCommand::Rm(args) => remove(&args.names, /* only_unused */ false).await,
                 _ => panic!("{line}"),
             },

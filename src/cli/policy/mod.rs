@@ -6,7 +6,7 @@ pub(crate) mod change;
 use std::io::{self, IsTerminal as _};
 
 use keswick_base::text::printable::escape_for_display;
-use keswick_client::{Client, ClientError};
+use keswick_client::Client;
 use keswick_wire::policy::{Patterns, PolicyDescription};
 use serde::Serialize;
 
@@ -31,23 +31,13 @@ const QUICK_IDENTITIES_MAX: usize = 200;
 /// Runs `kes policy`.
 pub(crate) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
     match command {
-        PolicyCommand::Create(args) => change::create(args).await,
-        PolicyCommand::Assign(args) => change::assign(args).await,
-        PolicyCommand::Rm(args) => {
-            // For compatibility, a non-interactive call removes a policy even if it is still
-            // assigned.
-            let only_unused = !args.force && are_all_streams_terminals();
-            change::remove(&args.names, only_unused).await
-        }
+        PolicyCommand::Create(args) => change::create(&args.names, args.force).await,
+        PolicyCommand::Assign(args) => change::assign(&args.names, args.force).await,
+        PolicyCommand::Rm(args) => change::remove(&args.names, !args.force).await,
         PolicyCommand::Info(args) => info(args).await,
         PolicyCommand::Ls(args) => list(args).await,
         PolicyCommand::Show(args) => show(args).await,
     }
-}
-
-/// Returns whether the session is interactive: all three standard streams are terminals.
-fn are_all_streams_terminals() -> bool {
-    io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Returns the policy name argument. For compatibility, further arguments are ignored.
@@ -76,7 +66,7 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     // Finding the identities takes one request for each. Without `--identities`, try it only for a
     // user at a terminal.
     let identities = if info.identities {
-        let identities = identities_with(&client, name).await;
+        let identities = assignments::with_policy(&client, name).await;
         Some(identities.or_failure("failed to list identities: ")?)
     } else if io::stdout().is_terminal() && !args.json {
         identities_if_quick(&client, name).await
@@ -126,14 +116,8 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     output.print(&text)
 }
 
-/// Returns the identities that have the `policy`.
-async fn identities_with(client: &Client, policy: &str) -> Result<Vec<String>, ClientError> {
-    let names = client.list_identities(/* prefix */ "").await?;
-    select_assigned(client, &names, policy).await
-}
-
-/// Like [`identities_with`], but gives up after a failed request, or if there are more than
-/// [`QUICK_IDENTITIES_MAX`] identities. It then prints the reason, and returns `None`.
+/// Like [`assignments::with_policy`], but gives up after a failed request, or if there are more
+/// than [`QUICK_IDENTITIES_MAX`] identities. It then prints the reason, and returns `None`.
 async fn identities_if_quick(client: &Client, policy: &str) -> Option<Vec<String>> {
     const QUESTION: &str = "which identities have the policy";
 
@@ -145,22 +129,9 @@ async fn identities_if_quick(client: &Client, policy: &str) -> Option<Vec<String
         print_note("'--identities' shows who has the policy, which takes a while");
         return None;
     }
-    select_assigned(client, &names, policy)
+    assignments::select_with_policy(client, &names, policy)
         .await
         .or_report(QUESTION)
-}
-
-/// Describes each of the identities `names`, and returns those that have the `policy`.
-async fn select_assigned(
-    client: &Client,
-    names: &[String],
-    policy: &str,
-) -> Result<Vec<String>, ClientError> {
-    let entries = assignments::describe(client, names).await?;
-    let assigned = entries
-        .into_iter()
-        .filter(|entry| entry.description.policy == policy);
-    Ok(assigned.map(|entry| entry.identity).collect())
 }
 
 /// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than

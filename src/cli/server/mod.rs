@@ -10,12 +10,11 @@ mod reload;
 pub(crate) mod sidecar;
 mod signals;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::os::signals::StopSignals;
-use keswick_base::os::system;
 use keswick_base::tasks::supervision;
 use keswick_node::{
     DEFAULT_ADDRESS, EnabledProtections, FatalFailure, Node, NodeError, PreparedConfig, harden,
@@ -49,8 +48,9 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
 
     // Remember on disk which credentials a service, such as the keystore, has rejected. A server
     // that restarts in a loop would otherwise retry them until the account is locked.
-    if let Some(cache) = cache_directory() {
+    if let Some(cache) = keswick_base::os::cache::directory() {
         rejected_credentials::remember_in(&cache);
+        keswick_keystore::used_directories::remember_in(&cache);
     }
 
     let lock_memory = !args.dev;
@@ -180,25 +180,6 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
     let config = args.config.as_deref();
     let running = handle_signals(node, config, signals, reloads, &mut banner, &consoles);
     Box::pin(running).await
-}
-
-/// Returns the cache directory of the systemd service or of the user, or `None` if the environment
-/// names neither.
-fn cache_directory() -> Option<PathBuf> {
-    let variable = |name| {
-        std::env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-
-    if let Some(service_cache) = variable("CACHE_DIRECTORY") {
-        return Some(service_cache);
-    }
-    let user_cache = match variable("XDG_CACHE_HOME") {
-        Some(directory) => directory,
-        None => variable(system::HOME_VARIABLE)?.join(".cache"),
-    };
-    Some(user_cache.join("kes"))
 }
 
 /// Serves reloads until a stop signal arrives or the node fails, and then shuts the node down.

@@ -19,6 +19,9 @@ use crate::terminal::output::print_labeled_error;
 /// How long the nodes may take to list the files of the restored cluster.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Time in which a node notices that it has a cluster, and reports its snapshot schedule.
+const SCHEDULE_START_TIME: Duration = Duration::from_millis(1500);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Advice for a restore that is only a rehearsal. The restored cluster has the ID of the original
@@ -172,8 +175,10 @@ async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
         };
         cluster_ids.insert(&facts.cluster_id);
 
-        // A node without a snapshot schedule has no files to list.
+        // A node without a snapshot schedule has no files to list. For a moment after the bootstrap
+        // of its cluster, a node with a schedule looks the same.
         let Some(schedule) = &facts.snapshots else {
+            files.is_complete &= start.elapsed() > SCHEDULE_START_TIME;
             continue;
         };
         // For a moment after the restore, a node still lists the files of its former cluster ID.

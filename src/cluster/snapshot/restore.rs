@@ -61,7 +61,7 @@ pub enum RestoreError {
     NotEmpty(RecordCounts),
     /// This node has no cluster into which the snapshot could be restored.
     #[error(
-        "{}; start all nodes of the new cluster. If they wait because of `cluster.id`, run 'kes \
+        "{}; start all nodes of the new cluster. If they wait for the former cluster, run 'kes \
          cluster bootstrap'",
         ClusterError::NotMember
     )]

@@ -60,14 +60,6 @@ pub struct MergeSummary {
     pub removed: TruncatedKeyList,
     /// The reasons for the conflicts.
     pub reasons: Vec<String>,
-    /// Whether the snapshot file uses keys or versions that the cluster had lost, as opposed to
-    /// deleted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lost: bool,
-    /// Whether the snapshot file may hold the only copy of a key or of its settings, even if `lost`
-    /// is not set. `None` after a merge.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub needed: Option<bool>,
 }
 
 /// A count of keys, with a truncated list of their names.

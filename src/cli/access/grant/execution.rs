@@ -1,20 +1,19 @@
 //! Makes the planned changes: first at the server, then in the files.
 //!
 //! For MinIO, a grant also looks after the *default key*, with which MinIO encrypts its own
-//! settings. It protects that key against removal if asked to, protects the keys that it replaces,
-//! and records the key's name in the policy, so that commands such as `kes key rm` can warn before
-//! they make that key unusable.
+//! settings. It checks that the key exists, and protects it and the keys that it replaces against
+//! removal.
 
 use keswick_client::ClientError;
 
-use super::Grant;
 use super::plan::Plan;
-use super::wanted::Wanted;
-use crate::access::credentials::Written;
-use crate::access::default_keys::{self, KeyOrigin};
-use crate::access::preset::with_default_key;
+use super::{Grant, indented};
+use crate::access::credentials::{ClientSettings, Written};
+use crate::access::default_keys;
+use crate::access::preset::default_key_rule;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
+use crate::unchecked::Unchecked;
 
 /// What a grant has done.
 pub(super) struct Outcome {
@@ -25,16 +24,20 @@ pub(super) struct Outcome {
     pub(super) changes: Vec<String>,
     /// Commands that load the credentials into the user's shell.
     pub(super) load_commands: Vec<String>,
+    /// Why the default key is not protected. The command fails with it after its report.
+    pub(super) default_key_failure: Option<Failure>,
 }
 
 impl Grant<'_> {
-    /// Makes the changes of `plan`. If that records the default key in the policy, also adds the
-    /// rule to `plan`, so that the report shows it.
-    pub(super) async fn execute(&self, plan: &mut Plan) -> Result<Outcome, Failure> {
+    /// Makes the changes of `plan`.
+    pub(super) async fn execute(&self, plan: &Plan) -> Result<Outcome, Failure> {
         let default_key = plan.wanted.default_key.as_deref();
-        let mut protections = match default_key {
-            Some(key) if self.args.protect => default_keys::protect(self.client, key).await?,
-            _ => Vec::new(),
+        // An existing store gets its files and its access in any case, because a repair may need
+        // them.
+        let (mut protections, default_key_failure) = match self.protect_default_key(plan).await {
+            Ok(protections) => (protections, None),
+            Err(failure) if plan.is_first() => return Err(failure),
+            Err(failure) => (Vec::new(), Some(failure)),
         };
 
         // Protect the former default keys before their names are overwritten in the files and in
@@ -58,54 +61,83 @@ impl Grant<'_> {
         let written = self.write_files(plan).await?;
         changes.extend(written.changes);
 
-        if is_granted {
-            changes.extend(self.record_default_key(&mut plan.wanted).await?);
-        }
-
         Ok(Outcome {
             is_granted,
             changes,
             load_commands: written.load_commands,
+            default_key_failure,
         })
     }
 
-    /// Records the name of the default key in the policy, and in the `wanted` rules. Returns the
-    /// change, or `None` if the policy stays as it is.
-    async fn record_default_key(&self, wanted: &mut Wanted) -> Result<Option<String>, Failure> {
-        let Some(key) = wanted.default_key.as_deref() else {
-            return Ok(None);
+    /// Protects the default key, and returns the changes. Fails if the key is missing.
+    async fn protect_default_key(&self, plan: &Plan) -> Result<Vec<String>, Failure> {
+        let Some(name) = plan
+            .wanted
+            .known_default_key()
+            .filter(|_| !self.args.no_protect)
+        else {
+            return Ok(Vec::new());
         };
-        // Don't record a mere guess. `kes key rm` makes the same guess from the patterns of
-        // `--keys`.
-        if wanted.is_default_key_guessed || !wanted.allows_key(key) {
-            return Ok(None);
+
+        match default_keys::existing_key(self.client, name).await {
+            Ok(Some(key)) => default_keys::protect(self.client, name, &key).await,
+            // Never create the key here: it would take the name of a store's real key.
+            Ok(None) if plan.is_first() => Err(self.refused(&format!(
+                "the default key '{name}' does not exist, and nothing was changed.\n\
+                 If the store has never had a key, run: kes key create --if-missing {name}\n\
+                 Otherwise it must keep its key. Name that in '--default-key' and '--keys'. If it \
+                 is in MINIO_KMS_SECRET_KEY, first add it with 'kes key import'; see \
+                 deploy/from-static-key.md"
+            ))),
+            Ok(None) => Err(Failure::Refused(format!(
+                "the default key '{name}' does not exist, so do not start MinIO. Bring the key \
+                 back with 'kes key restore {name}' or 'kes cluster snapshot merge', and repeat \
+                 this command. If MinIO runs with another key, name that in '--default-key'"
+            ))),
+            Err(error) if error.status() == Some(403) => {
+                Unchecked::from(error).report("whether the default key exists and is protected");
+                Ok(Vec::new())
+            }
+            Err(error) => {
+                Err(error).or_failure(&format!("failed to find the default key '{name}': "))
+            }
+        }
+    }
+
+    /// Writes the policy where needed, and returns the changes.
+    async fn write_policy(&self, plan: &Plan) -> Result<Vec<String>, ClientError> {
+        let changes = [&plan.rule_changes[..], &plan.default_key_changes].concat();
+        if changes.is_empty() {
+            return Ok(changes);
         }
 
-        // Only a key from the flag may replace a recorded one.
-        let origin = if self.args.default_key.is_some() {
-            KeyOrigin::Flag
-        } else {
-            KeyOrigin::Derived
-        };
-        let has_recorded = default_keys::record(self.client, self.name, key, origin)
-            .await
-            .or_failure("failed to record the default key; repeat the command: ")?;
-        if !has_recorded {
-            return Ok(None);
+        let rules = &plan.wanted.rules;
+        match self.client.write_policy(self.name, rules).await {
+            // The policy is in a configuration file, or this user may not change it. It still
+            // gives the same access, so the rest of the grant can continue.
+            Err(
+                ClientError::NotClustered
+                | ClientError::Api {
+                    status: 403 | 409, ..
+                },
+            ) if plan.rule_changes.is_empty() => {
+                let key = plan.wanted.default_key.as_deref().unwrap_or_default();
+                let warning = format!(
+                    "this command cannot change the policy. To guard the default key, add \
+                     '{}' to its 'allow' rules, and give it these 'deny' rules:\n{}",
+                    default_key_rule(key),
+                    indented(&rules.deny.0).trim_end()
+                );
+                print_labeled_error("WARNING:", &warning);
+                Ok(Vec::new())
+            }
+            result => result.map(|()| changes),
         }
-
-        wanted.rules.allow = with_default_key(&wanted.rules.allow, key);
-        Ok(Some(format!("recorded the default key {key}")))
     }
 
     /// Writes and assigns the policy where needed, and returns the changes.
     async fn change_server(&self, plan: &Plan) -> Result<Vec<String>, ClientError> {
-        let mut changes = plan.rule_changes.clone();
-        if !changes.is_empty() {
-            self.client
-                .write_policy(self.name, &plan.wanted.rules)
-                .await?;
-        }
+        let mut changes = self.write_policy(plan).await?;
 
         if !plan.is_assigned {
             self.client.assign_policy(self.name, self.identity).await?;
@@ -132,7 +164,15 @@ impl Grant<'_> {
         let credentials = &plan.credentials;
         let kind = plan.wanted.kind;
         let default_key = plan.wanted.default_key.as_deref();
-        let written = credentials.write(self.name, kind, default_key, &plan.servers, self.args);
+        // A store that names its default key has run before, and has its own setting.
+        let auto_encrypts =
+            plan.is_first() && default_key.is_some() && self.args.default_key.is_none();
+        let client = ClientSettings {
+            kind,
+            default_key,
+            auto_encrypts,
+        };
+        let written = credentials.write(self.name, client, &plan.servers, self.args);
 
         if written.is_err() && credentials.is_new && !self.directory.join("apikey").exists() {
             // Ignore the error: the API key is lost, so the assignment gives no client access.

@@ -4,7 +4,6 @@
 //! for, but always updates the list of servers and the trusted certificates in the files.
 
 mod execution;
-mod overlap;
 mod plan;
 mod report;
 mod wanted;
@@ -89,9 +88,9 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         kv,
         context,
     };
-    let mut plan = grant.plan(credentials).await?;
-    let outcome = grant.execute(&mut plan).await?;
-    grant.report(&plan, &outcome).await
+    let plan = grant.plan(credentials).await?;
+    let outcome = grant.execute(&plan).await?;
+    grant.report(&plan, outcome).await
 }
 
 /// Warns of `keys` that name a file but no key. A shell turns an unquoted `app*` into `app-access`.

@@ -23,11 +23,12 @@ use super::wanted::Wanted;
 use super::{Grant, indented, usage, usual_directory};
 use crate::access::client_kind::ClientKind;
 use crate::access::credentials::Credentials;
-use crate::access::default_keys;
-use crate::access::preset::{SIDECAR_RULE, recorded_default_key};
+use crate::access::preset::{SIDECAR_RULE, creation_rule, default_key_rule, recorded_default_key};
 use crate::access::trust::Servers;
 use crate::access::variable_files::VariableFiles;
+use crate::access::{default_keys, overlap};
 use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::print_labeled_error;
 
 /// What the application gets, and how that differs from what it has.
 pub(super) struct Plan {
@@ -42,9 +43,21 @@ pub(super) struct Plan {
     pub(super) rule_changes: Vec<String>,
     /// Whether the identity has the policy already.
     pub(super) is_assigned: bool,
+    /// The changes that record and guard the default key in an existing policy, in words.
+    pub(super) default_key_changes: Vec<String>,
+    /// Whether the grant withdraws a right.
+    pub(super) withdraws_rights: bool,
+    /// Names of the other policies that can use the same keys or secrets, or `None` if not all
+    /// policies could be read.
+    pub(super) overlaps: Option<Vec<String>>,
 }
 
 impl Plan {
+    /// Returns whether the application has neither a policy nor settings yet.
+    pub(super) fn is_first(&self) -> bool {
+        !self.has_policy && !self.has_former_files()
+    }
+
     /// Returns whether an earlier grant has left settings, for this identity or for the first one.
     /// The kind of client is read from these settings, and so is unknown without them.
     pub(super) fn has_former_files(&self) -> bool {
@@ -79,6 +92,16 @@ impl Grant<'_> {
             default_keys::warn_of_dropped(policy.as_ref(), &credentials.variables);
         }
 
+        let looks_like_new_store = wanted.may_be_minio()
+            && !self.keys.is_empty()
+            && credentials.variables.client_kind().is_none();
+        if has_policy && looks_like_new_store && !self.args.force {
+            return Err(self.refused(
+                "a store of this name exists, and its directory is not here. Give another store \
+                 its own name and keys. For the same store, leave out '--keys'",
+            ));
+        }
+
         let has_sidecar = credentials.sidecar.is_some();
         let rule_changes = self.rule_changes(policy.as_ref(), &wanted.rules, has_sidecar)?;
         let is_assigned = !credentials.is_new && self.is_assigned().await?;
@@ -86,7 +109,34 @@ impl Grant<'_> {
             return Err(usage("'--protect' needs the preset 'object-store'"));
         }
 
+        let withdraws_rights = policy
+            .as_ref()
+            .is_some_and(|policy| !policy.allow.0.is_subset(&wanted.rules.allow.0));
+        let overlaps = overlap::check(
+            self.client,
+            self.name,
+            policy.as_ref(),
+            &wanted.rules,
+            self.args.force,
+        )
+        .await
+        .map_err(|problem| self.refused(&problem))?;
+
+        // Writing the policy would activate its inactive rules for KV secrets.
+        let may_write = !rule_changes.is_empty()
+            || policy
+                .as_ref()
+                .is_none_or(|policy| !policy.kv_rules_inactive);
+        let default_key_changes = if may_write {
+            self.add_default_key_rules(policy.as_ref(), &mut wanted)
+        } else {
+            Vec::new()
+        };
+
         Ok(Plan {
+            default_key_changes,
+            withdraws_rights,
+            overlaps,
             former_default_keys: self.former_default_keys(
                 policy.as_ref(),
                 &credentials.variables,
@@ -99,6 +149,46 @@ impl Grant<'_> {
             rule_changes,
             is_assigned,
         })
+    }
+
+    /// Adds the rules that record the default key and deny creating it to `wanted`. They take no
+    /// key from MinIO, and so need no `--force`. Returns the changes.
+    fn add_default_key_rules(
+        &self,
+        policy: Option<&PolicyResponse>,
+        wanted: &mut Wanted,
+    ) -> Vec<String> {
+        let Some(key) = wanted.known_default_key().map(str::to_owned) else {
+            return Vec::new();
+        };
+        let rules = &mut wanted.rules;
+
+        let mut changes = Vec::new();
+        match policy.and_then(recorded_default_key) {
+            Some(recorded) if recorded == key => {}
+            // Only the flag may replace a recorded key.
+            Some(recorded) if self.args.default_key.is_none() => {
+                let warning = format!(
+                    "these files have the default key '{key}', but the policy records \
+                     '{recorded}'; repeat this command with '--default-key' and the key that MinIO \
+                     runs with"
+                );
+                print_labeled_error("WARNING:", &warning);
+            }
+            former => {
+                if let Some(former) = former {
+                    rules.allow.0.remove(&default_key_rule(former));
+                }
+                if rules.allow.0.insert(default_key_rule(&key)) {
+                    changes.push(format!("recorded the default key {key}"));
+                }
+            }
+        }
+
+        if !self.args.no_protect && rules.deny.0.insert(creation_rule(&key)) {
+            changes.push(format!("denied creating the default key {key} again"));
+        }
+        changes
     }
 
     /// Copies the settings of the application's first identity to the new `credentials`, if the
@@ -172,7 +262,7 @@ impl Grant<'_> {
         // Add the policy's key. An inferred key can always be replaced, but a recorded one only by
         // '--default-key'.
         if let Some(policy) = policy {
-            let is_inferred = recorded_default_key(&policy.allow).is_none();
+            let is_inferred = recorded_default_key(policy).is_none();
             if is_inferred || self.args.default_key.is_some() {
                 keys.extend(default_keys::of_policy(policy));
             }
@@ -281,7 +371,7 @@ impl Grant<'_> {
         }
     }
 
-    fn refused(&self, problem: &str) -> Failure {
+    pub(super) fn refused(&self, problem: &str) -> Failure {
         Failure::Refused(format!("{}{problem}", self.context))
     }
 }

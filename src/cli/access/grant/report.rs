@@ -30,14 +30,15 @@ use crate::unconfirmed;
 
 impl Grant<'_> {
     /// Prints the warnings and the result. Fails if the identity has no access yet.
-    pub(super) async fn report(&self, plan: &Plan, outcome: &Outcome) -> Result<(), Failure> {
+    pub(super) async fn report(&self, plan: &Plan, outcome: Outcome) -> Result<(), Failure> {
         // A cluster member that has not yet applied changed rules may still allow what they have
         // withdrawn. A new policy needs no warning: a member catches up before it denies a request.
-        if outcome.is_granted && plan.has_policy && !plan.rule_changes.is_empty() {
-            unconfirmed::warn_of_members(self.client).await;
-        }
+        let confirmation = if outcome.is_granted && plan.withdraws_rights {
+            unconfirmed::warn_of_members(self.client).await.result()
+        } else {
+            Ok(())
+        };
         self.warn_of_keys(&plan.wanted).await;
-        let overlaps = self.warn_of_overlaps(&plan.wanted).await;
         self.warn_of_guesses(plan);
         let roles = self.report_login_roles(plan).await;
 
@@ -48,17 +49,17 @@ impl Grant<'_> {
                 "policy": self.name,
                 "identity": self.identity,
                 "allow": plan.wanted.rules.allow.0,
+                "deny": plan.wanted.rules.deny.0,
                 "directory": directory,
                 "granted": outcome.is_granted,
                 "changes": outcome.changes,
                 "login_roles": roles,
-                "overlaps": overlaps,
+                "overlaps": plan.overlaps,
             });
             output.print_json(&report, /* may_indent */ true)?;
         } else if outcome.is_granted {
             // For a new application, everything is new, so don't list the changes.
-            let is_new_application =
-                plan.credentials.is_new && !plan.has_policy && !plan.has_former_files();
+            let is_new_application = plan.credentials.is_new && plan.is_first();
             let changes = (!is_new_application).then_some(&outcome.changes[..]);
             output.print(&self.summary(plan, changes, &outcome.load_commands))?;
 
@@ -71,24 +72,16 @@ impl Grant<'_> {
             output.print(&self.configuration(&plan.wanted.rules))?;
         }
 
-        if outcome.is_granted {
-            Ok(())
-        } else {
-            Err(no_access(&directory))
+        match outcome.default_key_failure {
+            Some(failure) => Err(failure),
+            None if outcome.is_granted => confirmation,
+            None => Err(no_access(&directory)),
         }
     }
 
-    /// Warns of keys that the application needs, but that are missing, denied, overridden in the
+    /// Warns of keys that the application needs, but that are denied, overridden in the
     /// shell, or of the wrong type.
     async fn warn_of_keys(&self, wanted: &Wanted) {
-        // A new MinIO creates its default key itself. A missing key is suspicious only if the flags
-        // suggest a MinIO that has run before.
-        if let Some(key) = &wanted.default_key
-            && (self.args.default_key.is_some() || self.args.reuse)
-        {
-            default_keys::warn_if_missing(self.client, key).await;
-        }
-
         wanted.warn_if_default_key_is_denied();
         wanted.warn_if_default_key_is_overridden();
         wanted.warn_if_probe_key_is_denied();
@@ -100,11 +93,21 @@ impl Grant<'_> {
     /// MinIO.
     fn warn_of_guesses(&self, plan: &Plan) {
         let wanted = &plan.wanted;
+        if let Some(key) = &wanted.default_key
+            && wanted.is_default_key_guessed
+        {
+            let warning = format!(
+                "the policy does not say which default key MinIO has, so the files have '{key}', \
+                 and no key was protected. Repeat this command with '--default-key' and MinIO's \
+                 {DEFAULT_KEY}"
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
         if !plan.has_policy || plan.has_former_files() {
             return;
         }
 
-        let Some(key) = &wanted.default_key else {
+        if wanted.default_key.is_none() {
             // Without a default key, the new files lack MinIO's variables. That may be wrong for a
             // custom policy, which doesn't show whether its client is MinIO.
             if wanted.is_custom {
@@ -114,20 +117,13 @@ impl Grant<'_> {
                 );
             }
             return;
-        };
+        }
 
         print_note(&format!(
             "there is no directory '{}' here. If MinIO has one, the new files lack its settings, \
              such as a sidecar or appended lines",
             usual_directory(self.name).display()
         ));
-        if wanted.is_default_key_guessed {
-            let warning = format!(
-                "the policy does not say which default key MinIO has, so the files have '{key}'. \
-                 If MinIO runs with another one, repeat this command with '--default-key'"
-            );
-            print_labeled_error("WARNING:", &warning);
-        }
     }
 
     /// Prints and returns the login roles that have the policy too.
@@ -195,14 +191,16 @@ impl Grant<'_> {
 
     /// Returns the policy as a section of a server's configuration.
     fn configuration(&self, rules: &WritePolicyRequest) -> String {
-        let allow = rules
-            .allow
-            .0
-            .iter()
-            .map(|path| format!("    - {path}\n"))
+        let lists = [("allow", &rules.allow), ("deny", &rules.deny)]
+            .into_iter()
+            .filter(|(_, paths)| !paths.is_empty())
+            .flat_map(|(name, paths)| {
+                let items = paths.0.iter().map(|path| format!("    - {path}\n"));
+                [format!("    {name}:\n")].into_iter().chain(items)
+            })
             .collect::<String>();
         format!(
-            "policy:\n  {}:\n    allow:\n{allow}    identities:\n    - {}\n",
+            "policy:\n  {}:\n{lists}    identities:\n    - {}\n",
             self.name,
             quote(self.identity)
         )
@@ -302,7 +300,7 @@ impl Wanted {
             && *key != shell_key
         {
             let warning = format!(
-                "this shell has {DEFAULT_KEY}={shell_key}, but 'service.env' and '--protect' use \
+                "this shell has {DEFAULT_KEY}={shell_key}, but 'service.env' and the policy use \
                  '{key}'. If MinIO runs with '{shell_key}', repeat this command with \
                  '--default-key {shell_key}'"
             );

@@ -105,11 +105,14 @@ impl Wanted {
         let unedited_key = policy_key.as_deref().unwrap_or(&from_new_pattern);
 
         let from_files = default_key_in_files(files, unedited_key);
-        let from_record = policy.and_then(|policy| preset::recorded_default_key(&policy.allow));
+        let from_record = policy.and_then(preset::recorded_default_key);
         let from_old_pattern = policy_key.as_deref().filter(|key| self.allows_key(key));
 
         let known_key = from_files.or(from_record).or(from_old_pattern);
-        self.is_default_key_guessed = known_key.is_none() && policy.is_some();
+        // An earlier grant may have written its guess into the files.
+        let is_from_pattern = known_key.is_none_or(|key| key == from_new_pattern);
+        self.is_default_key_guessed =
+            policy.is_some() && (known_key.is_none() || (is_from_pattern && policy_key.is_none()));
         self.default_key = Some(known_key.unwrap_or(&from_new_pattern).to_owned());
     }
 
@@ -137,6 +140,13 @@ impl Wanted {
         self.default_key = Some(key.to_owned());
         self.is_default_key_guessed = false;
         Ok(())
+    }
+
+    /// Returns the default key, unless it is a guess or the rules don't allow it.
+    pub(super) fn known_default_key(&self) -> Option<&str> {
+        self.default_key
+            .as_deref()
+            .filter(|key| !self.is_default_key_guessed && self.allows_key(key))
     }
 
     /// Returns whether MinIO can use `key`, for which it must both generate and decrypt data keys.
@@ -243,7 +253,7 @@ fn choose_rules(
             deny: policy.deny.clone(),
         }
     };
-    keep_optional_rules(policy, preset, &mut rules.allow);
+    keep_optional_rules(policy, preset, &mut rules);
     Ok(rules)
 }
 
@@ -260,19 +270,20 @@ fn rules_of_preset(
     })
 }
 
-/// Copies the rules that an earlier grant has added to its preset from `policy` to `allow`.
-fn keep_optional_rules(policy: &PolicyResponse, preset: Preset, allow: &mut Patterns) {
+/// Copies the rules that an earlier grant has added to its preset from `policy` to `rules`.
+fn keep_optional_rules(policy: &PolicyResponse, preset: Preset, rules: &mut WritePolicyRequest) {
     // Keep the rule for a sidecar's health check, because another identity of the application may
     // have a sidecar.
     if Preset::of(policy) == Some(preset) && policy.allow.0.contains(SIDECAR_RULE) {
-        allow.0.insert(SIDECAR_RULE.to_owned());
+        rules.allow.0.insert(SIDECAR_RULE.to_owned());
     }
 
-    // Keep the rule that records the name of the default key.
-    if preset == Preset::ObjectStore
-        && let Some(key) = preset::recorded_default_key(&policy.allow)
-    {
-        allow.0.insert(preset::default_key_rule(key));
+    // Keep the rules that record and guard the default key.
+    if preset == Preset::ObjectStore {
+        let record = preset::recorded_default_key(policy).map(preset::default_key_rule);
+        rules.allow.0.extend(record);
+        let guards = preset::uncreatable_keys(&policy.deny).map(preset::creation_rule);
+        rules.deny.0.extend(guards);
     }
 }
 

@@ -59,25 +59,17 @@ pub(crate) struct SnapshotShowArgs {
     override_usage = "kes cluster snapshot save [options] <file>",
     after_help = "The snapshot is encrypted with the root key of the cluster; keep a copy of that \
                   key in another\n\
-                  place. The file appears once it is complete, and replaces only an older snapshot \
-                  or an empty\n\
-                  file. The older snapshot stays if it is from another cluster, if it has keys \
-                  that the cluster has\n\
-                  lost, or if it has more than twice as many keys. The new snapshot is then saved \
-                  as FILE.new, and\n\
-                  the command fails. An older snapshot that cannot be compared is kept as \
-                  FILE.*.unverified.\n\
-                  Without a quorum, a single server saves the data that it has, and a warning says \
-                  how old that may\n\
-                  be. The file '-' is standard output. An object in a bucket is read back, and is \
-                  replaced only\n\
-                  with '--force'.\n\n\
-                  Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)\n    \
+                  place. The file appears once it is complete. The file '-' is standard output. An \
+                  object in a\n\
+                  bucket is read back. Without a quorum, a single server saves the data that it \
+                  has, and a warning\n\
+                  says how old that may be.\n\n\
+                  Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F-%H%M%S)\n    \
                   $ kes cluster snapshot save --config /etc/kes/config.yml \
                   s3://backups/kes/before-upgrade"
 )]
 pub(crate) struct SnapshotSaveArgs {
-    /// Overwrite an existing file regardless of its contents
+    /// Replace an existing file, which may be the last copy of a key
     #[arg(short, long)]
     pub(crate) force: bool,
     #[command(flatten)]

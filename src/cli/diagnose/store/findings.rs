@@ -169,7 +169,7 @@ fn check_log(report: &StoreReport) -> Outcome {
 /// Fails if the `logs` show that MinIO has started without its settings, users or tiers. A tier is
 /// a remote store to which MinIO moves objects.
 fn check_start(report: &StoreReport, logs: &Logs) -> Outcome {
-    let Some(log_message) = logs.start_failure else {
+    let Some(log_message) = &logs.start_failure else {
         return Outcome::passed();
     };
 
@@ -274,7 +274,7 @@ mod tests {
     fn a_start_without_tiers_is_critical_and_needs_a_merge() {
         let mut report = StoreReport::of_healthy_minio();
         report.settings.logs = Some(Logs {
-            start_failure: Some(TIERS_FAILURE),
+            start_failure: Some(TIERS_FAILURE.to_owned()),
             ..Logs::default()
         });
 

@@ -5,28 +5,35 @@
 //! [`LOG_ENTRIES_MAX`] entries of a server, so a longer log may hide that message. A response can
 //! also include the entries of other servers.
 //!
-//! A [`Gap`] is the reason why something could not be checked.
+//! Each read makes MinIO log one more duplicate of every later error, until it restarts. A complete
+//! result is therefore kept in the user's cache directory, and is repeated until a server restarts.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use keswick_base::clock::Timestamp;
+use keswick_base::os::{cache, files};
 use keswick_providers::aws::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-/// Number of logs that are read at a time. Each read makes MinIO log one more duplicate of every
-/// later error, until it restarts. Concurrent reads add only one duplicate together, so read many
-/// logs at once.
+/// Number of logs that are read at a time. Concurrent reads add only one duplicate together.
 const PARALLEL_LOGS: usize = 32;
 
 /// Timeout for the log of one server of a distributed MinIO, whose address may not be reachable.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Uptime below which a server may not have logged the result of its start yet.
+const START_SECONDS: u64 = 3;
+
 /// What the logs of all servers have shown.
 #[derive(Default)]
 pub(super) struct Logs {
     /// The message with which a server has logged a start without its settings, users or tiers.
-    pub(super) start_failure: Option<&'static str>,
+    pub(super) start_failure: Option<String>,
     /// Why the log is unreadable at the store's address, or why the servers are unknown.
     pub(super) gap: Option<Gap>,
     /// URLs of the servers that have logged too much to show their start.
@@ -35,9 +42,68 @@ pub(super) struct Logs {
     pub(super) unread_servers: Vec<(String, Gap)>,
 }
 
-/// Reads the log at the store's address, and that of each server of a distributed store.
+/// The complete result of an earlier run.
+#[derive(Serialize, Deserialize)]
+struct CachedLogs {
+    /// Unix time at which the logs were requested.
+    read_at: i64,
+    start_failure: Option<String>,
+    full_servers: Vec<String>,
+}
+
+/// Returns what the logs have shown since the latest start of a server. Reads them unless an
+/// earlier run has.
 pub(super) async fn read(store: &InspectedStore) -> Logs {
-    let servers = store.servers().await;
+    let (servers, uptime) = tokio::join!(store.servers(), store.shortest_uptime());
+    let now = Timestamp::now().seconds;
+    let cache_file = servers
+        .as_ref()
+        .ok()
+        .filter(|_| uptime.is_some_and(|uptime| uptime >= START_SECONDS))
+        .and_then(|servers| cache_file(store.url(), servers));
+
+    // The time is negative if the clock was set back.
+    let is_since_start = |cached: &CachedLogs| {
+        u64::try_from(now - cached.read_at).is_ok_and(|age| Some(age) < uptime)
+    };
+    let cached = cache_file
+        .as_ref()
+        .and_then(|file| serde_json::from_slice(&std::fs::read(file).ok()?).ok());
+    if let Some(cached) = cached.filter(is_since_start) {
+        return Logs {
+            start_failure: cached.start_failure,
+            full_servers: cached.full_servers,
+            ..Logs::default()
+        };
+    }
+
+    let logs = read_all(store, servers).await;
+    let cached = CachedLogs {
+        read_at: now,
+        start_failure: logs.start_failure.clone(),
+        full_servers: logs.full_servers.clone(),
+    };
+    if logs.gap.is_none()
+        && logs.unread_servers.is_empty()
+        && let (Some(file), Ok(text)) = (cache_file, serde_json::to_string(&cached))
+    {
+        // Ignore the errors: without the file, the next run reads the logs again.
+        let _ = std::fs::create_dir_all(file.with_file_name(""));
+        let _ = files::replace_or_create(&file, &text);
+    }
+    logs
+}
+
+/// Returns the path of the [`CachedLogs`] for the store at `url` with these running `servers`.
+fn cache_file(url: &str, servers: &[String]) -> Option<PathBuf> {
+    let servers = servers.iter().collect::<BTreeSet<_>>();
+    let digest = Sha256::digest(format!("{url} {servers:?}"));
+    let name = u128::from_be_bytes(*digest.first_chunk()?);
+    Some(cache::directory()?.join(format!("store-logs/{name:032x}")))
+}
+
+/// Reads the log at the store's address, and that of each of the `servers` of a distributed store.
+async fn read_all(store: &InspectedStore, servers: Result<Vec<String>, Gap>) -> Logs {
     let is_single = matches!(servers.as_deref(), Ok([only]) if only == store.url());
     // The log of a single server is the one at the store's address, so don't read it twice. If the
     // servers are unknown, only that address is left to read.
@@ -59,7 +125,7 @@ pub(super) async fn read(store: &InspectedStore) -> Logs {
         Ok(view) if is_single => views.push((store.url().to_owned(), view)),
         // It is unknown which server has responded at the store's address, so this view can't show
         // whose log is full.
-        Ok(view) => logs.start_failure = view.start_failure,
+        Ok(view) => logs.start_failure = view.start_failure.map(str::to_owned),
         Err(gap) => logs.gap = Some(gap),
     }
     for (url, view) in server_logs {
@@ -70,7 +136,7 @@ pub(super) async fn read(store: &InspectedStore) -> Logs {
     }
 
     let start_failure = views.iter().find_map(|(_, view)| view.start_failure);
-    logs.start_failure = logs.start_failure.or(start_failure);
+    logs.start_failure = logs.start_failure.or(start_failure.map(str::to_owned));
     logs.full_servers = full_servers(&views);
     logs
 }

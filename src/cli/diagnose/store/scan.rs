@@ -9,7 +9,7 @@
 //! whereas a [`Stop`] ends the whole scan.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::iter;
 use std::pin::pin;
 use std::time::Duration;
@@ -32,6 +32,9 @@ use crate::diagnose::args::DiagnoseArgs;
 
 /// Number of entries in a page of a listing.
 const PAGE_ENTRIES: usize = 1000;
+
+/// Number of entries in a page while the objects name new keys of an external keystore.
+const THROTTLED_PAGE_ENTRIES: usize = 4;
 
 /// Number of entries at the start of a bucket from which its sample is taken.
 const SAMPLE_ENTRIES: usize = 200;
@@ -142,6 +145,12 @@ pub(super) struct Scanner<'a> {
     outages: Outages<'a>,
     /// Delays the start of each bucket, because each can have a key of its own.
     throttle: KeystoreThrottle,
+    /// Keys that the objects have named so far, if the throttle is active.
+    seen_keys: RefCell<HashSet<String>>,
+    /// Number of those keys for which the scan has waited.
+    awaited_keys: Cell<usize>,
+    /// Size of the next page, unless an object names a new key before.
+    page_entries: Cell<usize>,
     /// The buckets, sorted by name.
     pub(super) buckets: Vec<RefCell<BucketScan>>,
     /// Number of objects that have been read so far.
@@ -170,6 +179,9 @@ impl<'a> Scanner<'a> {
             reads_tiers: args.read_tiers,
             outages: Outages::new(store, settings, args.all_objects),
             throttle: settings.throttle,
+            seen_keys: RefCell::default(),
+            awaited_keys: Cell::new(0),
+            page_entries: Cell::new(THROTTLED_PAGE_ENTRIES),
             buckets: buckets.map(RefCell::new).collect(),
             progress: Cell::new(0),
             problem_file: problem_file.map(RefCell::new),
@@ -280,7 +292,7 @@ impl<'a> Scanner<'a> {
     ) -> Result<Option<Gap>, Stop> {
         let name = bucket.borrow().name.clone();
         let start = bucket.borrow().start.clone();
-        let mut listing = self.list(&name, start.as_ref(), PAGE_ENTRIES).await?;
+        let mut listing = self.list_throttled(&name, start.as_ref()).await?;
 
         loop {
             let VersionPage { versions, next } = match listing {
@@ -291,7 +303,7 @@ impl<'a> Scanner<'a> {
             // List the next page while the objects of the current one are read.
             let list_next = async {
                 match &next {
-                    Some(marker) => Some(self.list(&name, Some(marker), PAGE_ENTRIES).await),
+                    Some(marker) => Some(self.list_throttled(&name, Some(marker)).await),
                     None => None,
                 }
             };
@@ -311,6 +323,32 @@ impl<'a> Scanner<'a> {
                 None => return Ok(None),
             }
         }
+    }
+
+    /// Lists one page of a full scan. MinIO loads the key of every object that it lists, so at an
+    /// external keystore the pages are small and slow while the objects name new keys.
+    async fn list_throttled(
+        &self,
+        bucket: &str,
+        start: Option<&PageMarker>,
+    ) -> Result<Result<VersionPage, Gap>, Stop> {
+        if !self.throttle.is_active {
+            return self.list(bucket, start, PAGE_ENTRIES).await;
+        }
+
+        let seen = self.seen_keys.borrow().len();
+        let new_keys = seen - self.awaited_keys.replace(seen);
+        if new_keys > 0 {
+            self.page_entries.set(THROTTLED_PAGE_ENTRIES);
+        }
+        // Use half the rate, because other clients also load keys.
+        for _ in 0..2 * new_keys {
+            self.throttle.wait().await;
+        }
+
+        let count = self.page_entries.get();
+        self.page_entries.set(PAGE_ENTRIES.min(2 * count));
+        self.list(bucket, start, count).await
     }
 
     /// Lists one page, and retries until two real failures follow each other directly. The inner
@@ -467,6 +505,12 @@ impl<'a> Scanner<'a> {
         self.outages.record_progress();
         if matches!(reading.state, ObjectState::Encrypted(_)) {
             self.outages.record_readable(&bucket.name, &version);
+        }
+
+        if let ObjectState::Encrypted(Some(key)) = &reading.state
+            && self.throttle.is_active
+        {
+            self.seen_keys.borrow_mut().insert(key.clone());
         }
 
         if is_problem(&reading) {

@@ -46,7 +46,7 @@ pub(super) struct StoreSettings {
     pub(super) rules: BTreeMap<String, Result<BucketRule, Gap>>,
     /// Test result for MinIO's default key, and for each key of a rule.
     pub(super) key_tests: BTreeMap<String, KeyTest>,
-    /// Limits how many key tests and buckets start each second.
+    /// Limits how many key tests, buckets and reads with new keys start each second.
     pub(super) throttle: KeystoreThrottle,
 }
 
@@ -87,7 +87,13 @@ impl StoreSettings {
             throttle: KeystoreThrottle::default(),
         };
         if has_kms {
-            let throttle = KeystoreThrottle::new(client, settings.keys().len()).await;
+            // Each object can name a key of its own.
+            let key_count = if args.all_objects {
+                usize::MAX
+            } else {
+                settings.keys().len()
+            };
+            let throttle = KeystoreThrottle::new(client, key_count).await;
             settings.throttle = throttle;
             settings.key_tests = stream::iter(settings.keys().into_keys())
                 .then(|name| throttle.wait().map(move |()| name))

@@ -17,7 +17,6 @@ use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::{Outcome, Proposal, Rejection, RestoreId, State};
 use keswick_wire::routes;
 
-use super::loss::loss_since;
 use super::merge_plan::{MergeConflict, Plan, Step, Usage, plan};
 use super::{RestoreCoordinator, RestoreError};
 use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
@@ -47,12 +46,6 @@ pub struct MergeReport {
     pub reasons: BTreeSet<MergeConflict>,
     /// Number of the snapshot's current keys that needed no changes.
     pub same: usize,
-    /// Whether the snapshot uses keys or versions that the cluster had lost, as opposed to deleted.
-    /// False if the cluster has forgotten too many deletions to tell.
-    pub has_lost_keys: bool,
-    /// Whether the snapshot may hold the only copy of a key or of its settings. Only a dry run
-    /// ([`RestoreCoordinator::compare`]) determines this. It is `None` after a merge.
-    pub may_be_needed: Option<bool>,
 }
 
 impl MergeReport {
@@ -102,16 +95,8 @@ impl RestoreCoordinator {
     /// discarded, except after `Busy`.
     pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
         let _permit = self.acquire_permit()?;
-        let (snapshot, report) = self.open_and_compare(id).await?;
-
-        let cluster = self.raft.local().state();
-        let seals = Arc::clone(&self.seals);
-        let find_loss =
-            move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?);
-        Ok(MergeReport {
-            may_be_needed: Some(self.run_blocking(find_loss).await?.is_some()),
-            ..report
-        })
+        let (_snapshot, report) = self.open_and_compare(id).await?;
+        Ok(report)
     }
 
     /// Adds missing keys to the cluster from the uploaded snapshot. `recorder` writes an audit
@@ -311,11 +296,6 @@ pub(super) fn compare(
             || !plan.conflicts.is_empty()
             || report.missing.contains(name);
         report.same += usize::from(snapshot.key(name).is_some() && !differs);
-        report.has_lost_keys |= plan.has_unknown_material;
     }
-
-    // The cluster remembers only recent deletions. If it has forgotten some, a key that it doesn't
-    // know may have been deleted on purpose, and so doesn't count as lost.
-    report.has_lost_keys &= cluster.remembers_deletions_since(snapshot);
     Ok(report)
 }

@@ -58,6 +58,9 @@ struct ServerInfo {
     state: String,
     #[serde(default)]
     scheme: String,
+    /// Seconds since the server's start.
+    #[serde(default)]
+    uptime: u64,
 }
 
 impl InspectedStore {
@@ -75,14 +78,7 @@ impl InspectedStore {
             return Ok(vec![self.url().to_owned()]);
         }
 
-        let request = Request::new(Method::GET, "/minio/admin/v3/info?metrics=false")
-            .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
-        let response = self.send(&Method::GET, request).await?;
-        if response.status != 200 {
-            return Err(StoreError::refusal(&response, "list the servers"));
-        }
-
-        let servers = response.json::<InfoResponse>()?.servers;
+        let servers = self.server_list().await?;
         if servers.len() == 1 {
             return Ok(vec![self.url().to_owned()]);
         }
@@ -93,6 +89,24 @@ impl InspectedStore {
             return Err(Gap::malformed("names no running server"));
         }
         Ok(urls)
+    }
+
+    /// Returns the seconds since the latest start of a running server. Returns `None` if the store
+    /// doesn't report that.
+    pub async fn shortest_uptime(&self) -> Option<u64> {
+        let servers = self.server_list().await.ok()?;
+        let running = servers.iter().filter(|server| server.state != "offline");
+        running.map(|server| server.uptime).min()
+    }
+
+    async fn server_list(&self) -> Result<Vec<ServerInfo>, Gap> {
+        let request = Request::new(Method::GET, "/minio/admin/v3/info?metrics=false")
+            .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let response = self.send(&Method::GET, request).await?;
+        if response.status != 200 {
+            return Err(StoreError::refusal(&response, "list the servers"));
+        }
+        Ok(response.json::<InfoResponse>()?.servers)
     }
 
     fn url_of(&self, server: &ServerInfo) -> String {

@@ -307,7 +307,6 @@ fn only_missing_keys_are_created() {
         conflicts: names(&["other"]),
         reasons: [MergeConflict::PurgedKey].into(),
         same: 1,
-        has_lost_keys: true,
         ..MergeReport::default()
     };
     assert_eq!(cluster.merge(&snapshot), expected);
@@ -434,7 +433,6 @@ fn a_version_that_the_cluster_has_removed_or_erased_counts_as_deleted() {
 
             let report = cluster.compare(&snapshot);
             assert_eq!(report.deleted, deleted, "{number}, {last_stage:?}");
-            assert!(!report.has_lost_keys);
             assert!(cluster.compare(&cluster).deleted.is_empty());
         }
     }
@@ -528,23 +526,6 @@ fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
         Some(cluster.id("key"))
     );
     assert_eq!(cluster.compare(&snapshot).same, 1);
-}
-
-#[test]
-fn a_comparison_distinguishes_lost_keys_from_deleted_keys() {
-    let mut snapshot = TestCluster::new(1);
-    snapshot.create("key");
-    let mut cluster = snapshot.fork();
-    // Fork twice, so that the request IDs differ from those of `cluster`.
-    let mut rotated = snapshot.fork().fork();
-    rotated.rotate("key");
-    assert!(cluster.compare(&rotated).has_lost_keys);
-    let id = cluster.remove("key");
-    cluster.purge("key", id);
-    cluster.create("key");
-    assert!(!cluster.compare(&snapshot).has_lost_keys);
-    snapshot.create("later");
-    assert!(cluster.compare(&snapshot).has_lost_keys);
 }
 
 #[test]
