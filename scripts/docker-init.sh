@@ -9,6 +9,15 @@ umask 077
 secrets=${KES_SECRETS:-/secrets}
 cd "$secrets"
 
+# With the argument `default-key`, the script runs after the start of the nodes, and creates MinIO's default key. It does
+# so only once: a second key of that name could not decrypt MinIO's data.
+if [ "${1:-}" = default-key ]; then
+    [ ! -f minio/has-default-key ] || exit 0
+    kes key create --if-missing minio-default
+    kes key edit --deletion-allowed false minio-default
+    exec touch minio/has-default-key
+fi
+
 # Creates a private key and a certificate unless both exist. The certificate lasts 10 years: nothing renews it.
 identity() { # NAME FOLDER [OPTION...]
     name=$1 folder=$2
@@ -60,9 +69,12 @@ policy:
     - /v1/key/describe/minio*
     - /v1/key/hmac/minio*
     - /v1/key/list/*
+    - /v1/key/list/minio-default
     - /v1/status
     - /v1/metrics
     - /v1/api
+    deny:
+    - /v1/key/create/minio-default
     identities:
     - $minio
 audit:

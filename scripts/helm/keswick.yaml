@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 1482339491 40270
+# Chart: 1772946493 41335
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -84,6 +84,10 @@ data:
       path: /var/lib/kes/data
       root_key:
         file: /etc/kes/root.key
+      snapshots:
+        directory: /var/backups/kes
+        interval: 1h
+        keep: 24
     tls:
       cert: /tls/tls.crt
       key: /tls/tls.key
@@ -259,7 +263,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.11.0"
   annotations:
-    checksum/template: fc557d7e7d78371ab6fd7196a588d5efa0df171c1cbf484bb7b9e83b7e9952e2
+    checksum/template: b8fa7660483a9f2353261aa7031187a4047867d6a76a673f04a4b8f9abbfd044
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -285,7 +289,7 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         # Most settings can be applied by a restart only: there is nobody to send a signal.
-        checksum/config: 6fcc9ec578204fbcf781fe7a1b1021d3cbe27cccc0672ff5ce822214a8919d79
+        checksum/config: b54641de21aa0f2a1cc860c6b174b9a0f1c79aed1ce874e48975c94b1338ed9b
     spec:
       automountServiceAccountToken: false
       securityContext:
@@ -431,6 +435,9 @@ spec:
             - name: tls
               mountPath: /tls
               readOnly: true
+            - name: data
+              mountPath: /var/backups/kes
+              subPath: snapshots
       volumes:
         - name: config
           projected:

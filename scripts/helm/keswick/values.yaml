@@ -65,10 +65,11 @@ storage:
 
 # Scheduled snapshots: see src/docs/operate/backup.md
 snapshots:
-  enabled: false
+  # By default, they go to the data volume. With true, they go to a volume of their own. With false, none are written.
+  enabled: null
   interval: 1h
   keep: 24
-  # A PersistentVolumeClaim of yours that all nodes can mount (ReadWriteMany). Without one, each node gets a second volume.
+  # With `enabled: true`, a PersistentVolumeClaim of yours that all nodes can mount (ReadWriteMany). Without one, each node gets a second volume.
   claim: ""
   size: 10Gi
   className: ""

@@ -16,7 +16,14 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{/* The configuration, without what changes with the number of nodes: that needs no restart. */}}
 {{- define "keswick.config" -}}
 {{- $base := include "keswick.baseConfig" . | fromYaml }}
-{{- mergeOverwrite $base (deepCopy .Values.config) | toYaml }}
+{{- $config := mergeOverwrite $base (deepCopy .Values.config) }}
+{{- range $api := list "transit" "aws_kms" }}
+{{- $section := get $config $api | default dict }}
+{{- if and $section.enabled (not (include "keswick.watchesQuorum" $)) (not (hasKey $section "require_certificate")) }}
+{{- fail (printf "with config.tls.auth, set config.%s.require_certificate to true or false" $api) }}
+{{- end }}
+{{- end }}
+{{- toYaml $config }}
 {{- end }}
 
 {{- define "keswick.baseConfig" -}}
@@ -60,7 +67,7 @@ cluster:
   path: /var/lib/kes/data
   root_key:
     file: /etc/kes/root.key
-{{- if (.Values.snapshots).enabled }}
+{{- if or (.Values.snapshots).enabled (include "keswick.snapshotsToDataVolume" .) }}
   snapshots:
     directory: /var/backups/kes
     interval: {{ .Values.snapshots.interval | quote }}
@@ -75,6 +82,12 @@ have no trusted certificate.
 {{- define "keswick.watchesQuorum" -}}
 {{- $auth := (.Values.config.tls).auth | default "off" | toString | lower }}
 {{- if eq $auth "off" }}yes{{ end }}
+{{- end }}
+
+{{/* Not empty if the user has neither chosen a place for scheduled snapshots, nor turned them off. */}}
+{{- define "keswick.snapshotsToDataVolume" -}}
+{{- $isChosen := or (kindIs "bool" (.Values.snapshots).enabled) (hasKey (.Values.config.cluster | default dict) "snapshots") }}
+{{- if and .Values.snapshots (not $isChosen) }}yes{{ end }}
 {{- end }}
 
 {{/* Not empty if clients can log in, so that the nodes need a token secret. */}}

@@ -119,6 +119,10 @@ spec:
         {{- if (.Values.snapshots).enabled }}
         - name: snapshots
           mountPath: /var/backups/kes
+        {{- else if include "keswick.snapshotsToDataVolume" . }}
+        - name: data
+          mountPath: /var/backups/kes
+          subPath: snapshots
         {{- end }}
         {{- if include "keswick.reviewsTokens" . }}
         - name: service-account
