@@ -120,7 +120,7 @@ fn identities_are_shown_with_their_policies() {
     let granted: Value =
         serde_json::from_str(&cluster.succeeds(&format!("{GRANT} --json"))).expect("JSON");
     let identity = granted["identity"].as_str().expect("an identity");
-    cluster.succeeds("kes access grant --keys 'minio*' --preset object-store minio");
+    cluster.succeeds("kes access grant --keys 'minio*' --preset object-store --no-protect minio");
     let at_terminal = |script| finish(Terminal::spawn(&mut cluster.shell(script)));
     let shown = cluster.succeeds("kes identity ls -l");
     assert!(

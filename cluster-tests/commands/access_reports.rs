@@ -15,7 +15,7 @@ use crate::harness::machine::proxy::{LinkMode, Network};
 use crate::harness::random::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
-const GRANT: &str = "kes access grant --preset object-store";
+const GRANT: &str = "kes access grant --preset object-store --no-protect";
 
 /// Runs `script`, which must succeed, and asserts that it prints all `texts`. Returns its output.
 #[track_caller]
@@ -28,11 +28,11 @@ fn prints(cluster: &NewCluster, script: &str, texts: &[&str]) -> String {
     printed
 }
 
-/// Runs `kes` with the words of `line`, which must succeed, and returns its standard error.
+/// Runs `kes` with the words of `line`, which must exit with `code`, and returns its standard error.
 #[track_caller]
-fn warnings(node: &Node, line: &str) -> String {
+fn warnings(node: &Node, line: &str, code: i32) -> String {
     let output = node.kes(&line.split(' ').chain(["-k"]).collect::<Vec<_>>());
-    assert!(output.status.success(), "{line}: {output:?}");
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -82,18 +82,16 @@ fn a_grant_names_the_policies_that_overlap_and_a_listing_names_their_clients() {
     assert!(!(first + &apart).contains("can also use"));
 
     for (flags, text) in [
-        ("hr --keys 'minio-hr*'", "the keys 'minio-hr*'."),
-        (
-            "shop --keys 'minio*'",
-            "the keys 'minio*', and has the same default key, 'minio-default'",
-        ),
+        ("hr --keys 'minio-hr*'", "the keys 'minio-hr*'"),
+        ("shop --keys 'minio*'", "the keys 'minio*'"),
         (
             "it --keys 'it*' --kv 'secret/it/*'",
-            "the secrets 'secret/it/*'.",
+            "the secrets 'secret/it/*'",
         ),
     ] {
-        let warning = format!("WARNING: the policy \"minio\" can also use {text}");
-        prints(&cluster, &format!("{GRANT} {flags}"), &[&warning]);
+        let overlap = format!("the policy \"minio\" can also use {text}");
+        cluster.fails(&format!("{GRANT} {flags}"), &overlap);
+        prints(&cluster, &format!("{GRANT} {flags} --force"), &[&overlap]);
     }
 
     let hr = cluster.succeeds("kes identity of hr-access/apikey");
@@ -153,6 +151,7 @@ fn different_changes_of_a_key_have_different_records() {
 #[test]
 fn a_revocation_prints_the_options_of_the_grant_and_names_a_policy_that_still_serves() {
     let (cluster, _server) = NewCluster::running();
+    cluster.succeeds("kes key create d1");
     for options in [
         "--preset sign --keys 'a*,b'",
         "--preset encrypt --keys 'c*' --kv 'secret/c/*'",
@@ -222,7 +221,7 @@ async fn a_check_that_runs_out_of_time_says_so_and_asks_at_a_terminal() {
     let confirmed = Terminal::spawn(&mut cluster.shell(&far("key rm --yes a")));
     std::thread::scope(|scope| {
         scope.spawn(|| prints(&cluster, &far("diagnose --json"), &["check_incomplete"]));
-        prints(&cluster, &far("key rm b"), &[warning]);
+        cluster.fails(&far("key rm b"), warning);
     });
 
     let shown = finish(asking);
@@ -235,7 +234,7 @@ async fn a_check_that_runs_out_of_time_says_so_and_asks_at_a_terminal() {
         shown.contains(warning) && !shown.contains("[y/N]"),
         "{shown}"
     );
-    assert_eq!(cluster.succeeds("kes key ls"), "Key\nstore-default\n");
+    assert_eq!(cluster.succeeds("kes key ls"), "Key\nb\nstore-default\n");
 }
 
 /// Cuts a follower off from the other nodes, and returns the leader and that follower.
@@ -254,20 +253,21 @@ async fn changes_of_access_name_a_member_that_has_not_confirmed_them() {
     let (cluster, network) = Cluster::start_with_proxies(1).await;
     let [leader, follower] = isolate_follower(&cluster, &network).await;
     leader.run.write("rules", r#"{"allow": ["/v1/status"]}"#);
-    leader.kes_ok("access grant app --keys a,b");
+    leader.kes_ok("access grant app --keys a,b --force");
 
     let client = identity("unknown");
-    for line in [
-        "policy create other rules",
-        &format!("policy assign other {client}"),
-        &format!("identity rm {client}"),
-        "policy rm other",
-        "key disable predefined-key",
-        "access grant app --keys a --force",
-        "access revoke app",
+    // Only a command that withdraws something exits with 3.
+    for (line, code) in [
+        ("policy create other rules", 0),
+        (&format!("policy assign other {client}"), 0),
+        (&format!("identity rm {client}"), 3),
+        ("policy rm other", 3),
+        ("key disable predefined-key", 3),
+        ("access grant app --keys a --force", 3),
+        ("access revoke app", 3),
     ] {
         // A slow machine may not finish the check.
-        let printed = warnings(leader, line);
+        let printed = warnings(leader, line, code);
         let warning = format!(
             "may serve clients as before: {} (not responding).",
             follower.name
@@ -294,11 +294,11 @@ async fn timed_a_revocation_names_a_silent_member_within_three_seconds() {
         let path = format!("/v1/policy/write/{name}");
         post(&cluster.nodes[0].dial(), &path, &json!({})).await;
     }
-    assert!(!warnings(&cluster.nodes[0], "access revoke a").contains("WARNING"));
+    assert!(!warnings(&cluster.nodes[0], "access revoke a", 0).contains("WARNING"));
 
     let [leader, follower] = isolate_follower(&cluster, &network).await;
     let began = Instant::now();
-    let printed = warnings(leader, "access revoke b");
+    let printed = warnings(leader, "access revoke b", 3);
     assert!(
         printed.contains(&format!("{} (not responding)", follower.name)),
         "{printed}"

@@ -71,7 +71,7 @@ fn a_search_counts_the_uses_on_all_nodes_and_names_each_gap() {
 
 #[test]
 fn a_second_server_does_not_write_to_the_file_of_the_first() {
-    let cluster = NewCluster::init_with_snapshots(3, &[]);
+    let cluster = NewCluster::init_with_snapshots(3, &["--no-audit"]);
     cluster.succeeds(r#"mkdir log; for n in 1 2; do printf 'audit:\n  file:\n    path: log/a\n' >>"$1/node$n/config.yml"; done"#);
     let nodes = [1, 2, 3].map(|node| cluster.start(node));
 

@@ -239,6 +239,6 @@ fn the_job_leaves_the_reserve_of_a_node_free() {
 
     cluster.succeeds("fallocate -l 1M disk/filler");
     cluster.fails("kes backup disk/copies", "would be left on the disk");
-    assert_eq!(cluster.succeeds("ls -A disk/copies"), "");
+    assert_eq!(cluster.succeeds("ls -A disk/copies"), ".gitignore\n");
     cluster.succeeds("rm disk/filler; kes backup disk/copies");
 }

@@ -93,12 +93,13 @@ impl Game {
             }
             "revoke" if !self.granted.is_empty() => {
                 let name = self.granted.remove(0);
-                self.cluster.succeeds(&format!("kes access revoke {name}"));
+                self.cluster
+                    .succeeds(&format!("kes access revoke {name} || [ $? = 3 ]"));
                 self.facts.push((Instant::now(), Fact::Revoked(name)));
             }
             "grant" | "revoke" => {
                 self.cluster
-                    .succeeds(&format!("kes access grant {name} --keys rotated"));
+                    .succeeds(&format!("kes access grant {name} --keys {name}"));
                 self.granted.push(name);
                 until_complete(&self.cluster);
             }

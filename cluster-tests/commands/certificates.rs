@@ -92,7 +92,9 @@ fn servers_switch_to_a_new_authority_only_on_request_and_a_forgotten_client_is_r
         (NewCluster::init(1), "--new-authority"),
     ] {
         let _server = cluster.start(1);
-        cluster.succeeds(&format!("{GRANT}; kes access grant forgotten --keys k"));
+        cluster.succeeds(&format!(
+            "{GRANT}; kes access grant forgotten --keys k --force"
+        ));
         let (certificate, trusted) = (
             read(&cluster, "node1/server.crt"),
             read(&cluster, "servers.crt"),

@@ -13,7 +13,7 @@ fn prints(cluster: &NewCluster, script: &str, text: &str) {
 #[test]
 fn a_repeated_grant_keeps_the_preset_and_the_default_key() {
     let (cluster, _server) = NewCluster::running();
-    cluster.succeeds("kes access grant minio --keys 'minio*,a' --preset object-store; echo 'export MINE=1' >>minio-access/env");
+    cluster.succeeds("kes key create minio-default; kes access grant minio --keys 'minio*,a' --preset object-store; echo 'export MINE=1' >>minio-access/env");
     let environment = cluster.run.read("minio-access/env");
 
     for (flags, text) in [
@@ -38,11 +38,10 @@ fn a_repeated_grant_keeps_the_preset_and_the_default_key() {
         "minio        object-store  b     2",
     );
 
-    let custom =
-        r#"echo '{"allow":["/v1/key/*"],"deny":["/v1/key/delete/*"]}' | kes policy create minio -"#;
+    let custom = r#"echo '{"allow":["/v1/key/*"],"deny":["/v1/key/delete/*"]}' | kes policy create --force minio -"#;
     prints(
         &cluster,
-        &format!("{custom}; kes access grant minio"),
+        &format!("{custom}; kes access grant minio; kes access grant minio"),
         "Nothing has changed",
     );
 
@@ -87,7 +86,7 @@ fn a_person_on_call_sees_the_cluster_and_changes_nothing() {
     server.until_logged(&["the client is not the admin"]);
     assert!(!server.stderr().contains("add '/v1/cluster/"));
 
-    cluster.succeeds(r#"echo '{"allow":["/*","/v1/cluster/*","/v1/cluster/status*"]}' | kes policy create ops -"#);
+    cluster.succeeds(r#"echo '{"allow":["/*","/v1/cluster/*","/v1/cluster/status*"]}' | kes policy create --force ops -"#);
     let denied = finish(Terminal::spawn(
         &mut cluster.shell(". ops-access/env; kes cluster status"),
     ));
@@ -128,7 +127,7 @@ fn other_keys_keep_the_preset_of_an_edited_policy() {
     let (cluster, _server) = NewCluster::running();
     let edit = |rights: &str| {
         cluster.succeeds(&format!(
-            r#"printf '{{"allow": [%s "/v1/metrics"]}}' "$(printf '"/v1/key/%s/a",' {rights})" | kes policy create app -"#
+            r#"printf '{{"allow": [%s "/v1/metrics"]}}' "$(printf '"/v1/key/%s/a",' {rights})" | kes policy create --force app -"#
         ));
     };
     cluster.succeeds("kes access grant app --preset sign --keys a");
@@ -140,7 +139,8 @@ fn other_keys_keep_the_preset_of_an_edited_policy() {
     let refusal = cluster.output("kes access grant app --kv secret/a --force");
     assert!(refusal.contains("has custom rules"), "{refusal}");
 
-    let warning = cluster.output("kes access grant fs --preset rustfs --keys a --kv secret/a");
+    let warning =
+        cluster.output("kes access grant fs --preset rustfs --keys a --kv secret/a --force");
     assert!(warning.contains("rustfs-internal-kms-probe"), "{warning}");
 
     edit("sign verify");

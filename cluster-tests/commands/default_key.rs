@@ -4,11 +4,12 @@ use super::new_cluster::{NewCluster, finish};
 use crate::harness::command::pty::Terminal;
 use crate::harness::server::Server;
 
-const GRANT: &str = "kes access grant minio --keys 'minio*' --preset object-store";
+/// A grant that neither needs nor guards the default key.
+const GRANT: &str = "kes access grant minio --keys 'minio*' --preset object-store --no-protect";
 const WARNING: &str = "is the default key of the object store";
 
 #[test]
-fn withdrawing_the_default_key_asks_at_a_terminal_and_warns_in_a_script() {
+fn withdrawing_the_default_key_asks_at_a_terminal_and_needs_a_flag_in_a_script() {
     let (cluster, _server) = NewCluster::running();
     cluster.succeeds(GRANT);
     cluster.succeeds("kes key create minio-{default,other}; kes key rotate minio-{default,other}");
@@ -28,8 +29,17 @@ fn withdrawing_the_default_key_asks_at_a_terminal_and_warns_in_a_script() {
             "{shown}"
         );
 
-        for (key, warns) in [("minio-default", true), ("minio-other", false)] {
-            let printed = cluster.succeeds(&(for_key(key) + " 2>&1"));
+        cluster.fails(&for_key("minio-default"), "add '--yes'");
+        let flag = if command.contains("purge") {
+            "--yes"
+        } else {
+            ""
+        };
+        for (key, flag, warns) in [
+            ("minio-default", "--yes", true),
+            ("minio-other", flag, false),
+        ] {
+            let printed = cluster.succeeds(&format!("{} {flag} 2>&1", for_key(key)));
             assert_eq!(printed.contains(WARNING), warns, "{command}: {printed}");
         }
     }
@@ -55,21 +65,25 @@ fn a_grant_protects_the_existing_key_that_the_environment_names() {
     cluster.succeeds(r#"sed -i '/^cluster:/a\  without_quorum: decrypt' "$1/node1/config.yml""#);
     let _server = cluster.start(1);
     cluster.until_printed("kes cluster status", "Level      6");
-    cluster.fails(&format!("{GRANT} --protect"), "does not exist");
+    cluster.fails(&GRANT.replace(" --no-protect", ""), "kes key create");
     cluster.succeeds(&format!("[ ! -e minio-access ]; {GRANT}"));
 
     cluster.succeeds("kes key dek minio-default || kes key create minio-{default,own}");
     cluster.until_printed("kes diagnose --json", "default_key_unprotected");
     assert!(!cluster.output("kes diagnose").contains("does not exist"));
 
-    let protect = "kes access grant minio --protect";
+    let protect = "kes access grant minio";
     assert!(
         cluster
             .succeeds(protect)
             .contains("minio-default essential")
     );
     assert!(cluster.succeeds(protect).contains("Nothing has changed"));
-    assert!(!cluster.output("kes diagnose").contains("--protect"));
+    assert!(
+        !cluster
+            .output("kes diagnose --json")
+            .contains("default_key_unprotected")
+    );
 
     cluster.succeeds(&format!(
         "sed -i s/minio-default/minio-own/ minio-access/env; {protect}"
@@ -159,11 +173,14 @@ fn a_chosen_default_key_is_guarded_without_the_directory() {
 
     for (change, key) in [
         (
-            "sed -i s/minio-default/minio-a/ minio-access/env; kes access grant minio",
+            "sed -i s/minio-default/minio-a/ minio-access/env; kes access grant minio --no-protect --default-key minio-a",
             "minio-a",
         ),
-        ("kes access grant minio --default-key minio-b", "minio-b"),
-        (&format!("rm -r minio-access; {GRANT}"), "minio-b"),
+        (
+            "kes access grant minio --no-protect --default-key minio-b",
+            "minio-b",
+        ),
+        (&format!("rm -r minio-access; {GRANT} --force"), "minio-b"),
         ("kes access grant minio --keys other --force", "minio-b"),
     ] {
         cluster.succeeds(change);
@@ -173,8 +190,9 @@ fn a_chosen_default_key_is_guarded_without_the_directory() {
         assert!(cluster.succeeds("kes access ls").contains("object-store"));
 
         for name in ["minio-default", "minio-a", "minio-b"] {
-            let printed =
-                cluster.succeeds(&format!("kes key create {name}; kes key rm {name} 2>&1"));
+            let printed = cluster.succeeds(&format!(
+                "kes key create {name}; kes key rm --yes {name} 2>&1"
+            ));
             assert_eq!(
                 printed.contains(WARNING),
                 name == key,
@@ -216,7 +234,7 @@ fn the_mistakes_of_a_move_are_reported_and_a_new_api_key_keeps_the_settings() {
     let (cluster, _server) = NewCluster::running();
     for (option, text) in [
         ("--endpoints 'kes-{0,1}:7373'", "braces"),
-        ("--default-key minio-own", "does not exist"),
+        ("--default-key minio-own", "minio-own"),
     ] {
         let printed = cluster.output(&format!("{GRANT} {option}"));
         assert!(printed.contains(text), "{printed}");
@@ -224,7 +242,7 @@ fn the_mistakes_of_a_move_are_reported_and_a_new_api_key_keeps_the_settings() {
 
     cluster.succeeds(
         "echo MINIO_ROOT_USER=own >>minio-access/service.env
-        kes access grant minio --out new; grep ROOT_USER=own new/service.env",
+        kes access grant minio --no-protect --out new; grep ROOT_USER=own new/service.env",
     );
 }
 
@@ -255,11 +273,11 @@ fn a_former_default_key_is_protected_and_its_versions_stay_guarded() {
     assert!(disabled.contains(WARNING), "{disabled}");
 
     cluster.succeeds(
-        "kes access grant minio --default-key minio-2027 | grep 'protected the former default key'
+        "kes access grant minio --default-key minio-2027 --no-protect | grep 'protected the former default key'
         kes access ls | grep object-store",
     );
     cluster.fails("kes key rm minio-default", "may have been the default key");
-    cluster.succeeds("kes key version disable minio-default 1 2>&1 | grep 'may have been'");
+    cluster.succeeds("kes key version disable --yes minio-default 1 2>&1 | grep 'may have been'");
 }
 
 #[test]
@@ -267,7 +285,8 @@ fn another_directory_gets_the_default_key_of_the_first_pattern() {
     for keys in ["'minio*,archive*'", "'minio*'"] {
         let (cluster, _server) = NewCluster::running();
         cluster.succeeds(&format!(
-            "kes access grant minio --preset object-store --keys {keys} --out first
+            "kes key create minio-default
+            kes access grant minio --preset object-store --keys {keys} --out first
             kes access grant minio --keys 'archive*,minio*' --force --out second
             kes access grant minio --out third
             for directory in second third; do grep =minio-default $directory/service.env; done"
@@ -298,7 +317,7 @@ fn a_custom_policy_leaves_neither_minio_nor_a_vault_client_without_variables() {
     let (cluster, _server) = NewCluster::running();
     let grant = |name: &str, rules: &str| {
         cluster.output(&format!(
-            r#"echo '{{"allow": ["/v1/key/generate/a*", "/v1/key/decrypt/a*"{rules}]}}' | kes policy create {name} -
+            r#"echo '{{"allow": ["/v1/key/generate/a*", "/v1/key/decrypt/a*"{rules}]}}' | kes policy create --force {name} -
             kes access grant {name} --sidecar --out {name}-access; kes access grant {name}; cat {name}-access/service.env"#
         ))
     };
@@ -317,7 +336,7 @@ fn a_custom_policy_leaves_neither_minio_nor_a_vault_client_without_variables() {
         assert!(vault.contains(text), "{vault}");
     }
     cluster.succeeds(
-        "kes access grant vault --default-key a | grep 'files are for MinIO.$'; grep KEY_NAME=a vault-access/tenant.env",
+        "kes key create a; kes access grant vault --default-key a | grep 'files are for MinIO.$'; grep KEY_NAME=a vault-access/tenant.env",
     );
 }
 
@@ -335,5 +354,5 @@ fn a_hand_written_policy_must_decrypt_with_the_default_key_and_is_printed_at_its
         "kes access grant minio --default-key b; sed -i /KEY_NAME/s/=b/=c/ minio-access/tenant.env
         kes access grant minio | grep 'protected the former default key c'",
     );
-    cluster.succeeds(r#"kes access revoke minio 2>&1 | grep -F '"deny":["/v1/key/decrypt/a"]'"#);
+    cluster.succeeds(r#"kes access revoke minio 2>&1 | grep '"deny":.*"/v1/key/decrypt/a"'"#);
 }

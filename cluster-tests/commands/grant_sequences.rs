@@ -109,7 +109,7 @@ impl Game<'_> {
         }
 
         let (_, printed) = self.run(&format!(
-            r#"sed '{edit}' before >after; echo "{{\"allow\": [$(sed 's/.*/"&"/' after | paste -sd,)]}}" | kes policy create minio -"#
+            r#"sed '{edit}' before >after; echo "{{\"allow\": [$(sed 's/.*/"&"/' after | paste -sd,)]}}" | kes policy create --force minio -"#
         ));
         for rule in self
             .cluster

@@ -49,7 +49,7 @@ fn one_command_adds_each_node() {
         );
         assert_eq!(
             config.matches(&format!("/node{node}/")).count(),
-            5,
+            6,
             "{config}"
         );
     }

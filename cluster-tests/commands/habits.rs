@@ -87,7 +87,9 @@ fn reports_about_keys_are_true() {
         let json = cluster.succeeds("kes key create --if-missing --json k m");
         assert!(json.contains(&format!("\"created\":{created}")), "{json}");
     }
-    cluster.succeeds("kes access grant --keys 'm*' --preset object-store app; kes key rm m");
+    cluster.succeeds(
+        "kes access grant --keys 'm*' --preset object-store --no-protect app; kes key rm m",
+    );
     assert!(
         cluster
             .succeeds("KES_API_KEY=$(cat app-access/apikey) kes key create --if-missing m 2>&1")

@@ -28,6 +28,7 @@ mod outdated_directory;
 mod quickstart;
 mod replacement;
 mod restore;
+mod safe_defaults;
 mod sidecar;
 mod silent_node;
 mod snapshots;

@@ -261,7 +261,7 @@ fn a_new_cluster_beside_the_snapshots_of_its_predecessor_is_critical_until_they_
     server.kill();
     cluster.succeeds(r#"mv "$1/node1/data" unmounted"#);
     let _server = cluster.start(1);
-    cluster.succeeds("kes cluster status --wait; kes key create other");
+    cluster.succeeds("kes cluster bootstrap; kes key create other");
     cluster.until_printed("kes diagnose --json", "snapshot_of_predecessor");
     cluster.succeeds("kes cluster snapshot merge saved");
     cluster.until_printed(

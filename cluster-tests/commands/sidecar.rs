@@ -10,7 +10,7 @@ use crate::harness::random::rng::Rng;
 use crate::harness::server::{Server, free_port};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
-const GRANT: &str = "kes access grant minio --keys 'minio*' --preset object-store";
+const GRANT: &str = "kes key create --if-missing minio-default; kes access grant minio --keys 'minio*' --preset object-store";
 
 /// Start of a script whose commands connect as MinIO does.
 const AS_MINIO: &str =
@@ -338,7 +338,7 @@ fn a_repeated_grant_keeps_or_names_the_edits_of_a_sidecar() {
 #[test]
 fn a_grant_gives_a_sidecar_its_rule_back_and_the_mounts_of_the_nodes() {
     let (cluster, _node) = NewCluster::running();
-    let apply = r#"echo '{"allow": ["/v1/key/encrypt/a"]}' | kes policy create app - 2>&1"#;
+    let apply = r#"echo '{"allow": ["/v1/key/encrypt/a"]}' | kes policy create --force app - 2>&1"#;
     cluster.succeeds(&format!(
         "kes key create a; {apply}; kes access grant app --sidecar --out app-access"
     ));
@@ -368,7 +368,7 @@ fn a_denied_create_has_the_usual_text_only_if_the_key_is_usable() {
     let clients = [node.port, sidecar.port].map(|port| application(&cluster, port));
     cluster.succeeds(
         r#"kes key create minio-a minio-off other; kes key disable minio-off
-        echo '{"allow": ["/v1/status", "/v1/key/decrypt/minio*"]}' | kes policy create minio -"#,
+        echo '{"allow": ["/v1/status", "/v1/key/decrypt/minio*"]}' | kes policy create --force minio -"#,
     );
 
     for key in ["minio-a", "minio-none", "minio-off", "other"] {

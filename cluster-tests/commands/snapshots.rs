@@ -22,8 +22,8 @@ fn a_restore_warns_only_if_the_snapshot_directory_has_a_newer_file() {
             id.trim()
         ));
         server = cluster.start(1);
-        let printed = cluster
-            .succeeds("kes cluster status --wait >status; kes cluster snapshot restore saved 2>&1");
+        let printed =
+            cluster.succeeds("kes cluster bootstrap; kes cluster snapshot restore saved 2>&1");
         assert!(printed.contains("20210101T000000Z.snapshot"), "{printed}");
         assert_eq!(
             printed.contains("has a newer snapshot"),

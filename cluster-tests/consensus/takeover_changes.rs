@@ -175,7 +175,7 @@ async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
     cluster.nodes[2].stop();
 
     lose_first_site(&mut cluster, &["--force"]).await;
-    cluster.nodes[1].kes_ok("key disable app");
+    cluster.nodes[1].kes_committed("key disable app");
 
     cluster.nodes[2].start();
     let diagnosis = until_advised(&cluster.nodes[2], "site rejoin");
@@ -209,14 +209,14 @@ async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
 async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_missed() {
     let mut cluster = start(1).await;
     let run_all =
-        |node: &Node, lines: &[&str]| lines.iter().for_each(|line| drop(node.kes_ok(line)));
+        |node: &Node, lines: &[&str]| lines.iter().for_each(|line| node.kes_committed(line));
     run_all(
         &cluster.nodes[0],
         &[
             "key create shredded back rotated",
             "key rm --force back",
             "key rotate rotated",
-            "access grant leaked --keys app",
+            "access grant leaked --keys app --force",
         ],
     );
     create_everywhere(&cluster, "last").await;
@@ -229,8 +229,8 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
             "key version disable rotated 1",
             "key rm --force shredded",
             "key restore back",
-            "policy rm leaked",
-            "access grant admitted --keys app",
+            "policy rm --force leaked",
+            "access grant admitted --keys app --force",
             "key create new",
         ],
     );
@@ -272,7 +272,7 @@ async fn the_comparison_waits_for_a_member_that_is_still_starting() {
     let mut cluster = start(1).await;
     cluster.nodes[1].stop();
     cluster.nodes[0].kes_ok("key create new");
-    cluster.nodes[0].kes_ok("key disable app");
+    cluster.nodes[0].kes_committed("key disable app");
     lose_first_site(&mut cluster, &[]).await;
     rejoin(&mut cluster, 0);
     cluster.nodes[0].stop();

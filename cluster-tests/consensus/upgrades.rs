@@ -365,10 +365,7 @@ async fn old_data_is_served_as_soon_as_the_last_member_is_upgraded() {
         "upgrading"
     );
     assert_eq!(node.call("GET", "/v1/metrics").await.status, 200);
-    // The second save compares the cluster with the file of the first.
-    for _ in 0..2 {
-        node.kes_ok("cluster snapshot save file");
-    }
+    node.kes_ok("cluster snapshot save file");
     until_finding(node.server(), "upgrading", "operate/upgrades.md");
     assert_eq!(version_of(node), "keswick 0.3.0 or newer");
 

@@ -283,11 +283,7 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
     cluster.until_all_ready().await;
     let dials = cluster.dials();
 
-    let key = |node: &Node, line: &str| {
-        let args: Vec<&str> = ["key"].into_iter().chain(line.split(' ')).collect();
-        let output = node.kes(&[&args[..], &["-k"]].concat());
-        assert!(output.status.success(), "{line}: {output:?}");
-    };
+    let key = |node: &Node, line: &str| node.kes_committed(&format!("key {line}"));
 
     key(&cluster.nodes[0], "create purged");
     rotate(&dials[0], "purged").await;
@@ -356,19 +352,17 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
 async fn a_node_without_a_quorum_saves_its_local_state() {
     let mut cluster = Cluster::start(3).await;
     create_on(&cluster.nodes[0], names("key", 3).into_iter()).await;
-    let saved = snapshot(&cluster.nodes[2], &["save", "backup.kes"]);
-    assert!(saved.status.success(), "{saved:?}");
+    cluster.nodes[2].until_key_exists("key-2").await;
     Node::kill_together(&mut cluster.nodes[..2]);
     let node = &cluster.nodes[2];
     let saved = snapshot(node, &["save", "backup.kes"]);
     let complaint = String::from_utf8_lossy(&saved.stderr);
-    assert!(!saved.status.success(), "{complaint}");
+    assert!(saved.status.success(), "{complaint}");
     assert!(complaint.contains("may be missing"), "{complaint}");
-    assert!(node.run.path("backup.kes.new").exists(), "{complaint}");
 
     cluster.nodes.iter_mut().take(2).for_each(Node::start);
     cluster.until_all_ready().await;
-    let merged = report(&snapshot(&cluster.nodes[2], &["merge", "backup.kes.new"]));
+    let merged = report(&snapshot(&cluster.nodes[2], &["merge", "backup.kes"]));
     assert_eq!(merged["missing"]["count"], 0, "{merged}");
     assert!(merged["same"].as_u64() >= Some(3), "{merged}");
 }

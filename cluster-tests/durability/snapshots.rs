@@ -15,7 +15,7 @@ use crate::harness::cluster::{Cluster, FEATURE_LEVEL};
 use crate::harness::command::output::json_of;
 use crate::harness::http::{ClientSettings, Connection, Request, Response};
 use crate::harness::inspection::canary::CANARY;
-use crate::harness::inspection::files::{contains_bytes, named_files_below};
+use crate::harness::inspection::files::contains_bytes;
 use crate::harness::server::single_node::{generate_root_key, single_node_config};
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
@@ -66,18 +66,10 @@ impl SingleNodeCluster {
     /// Saves a snapshot file with the CLI. Returns its path and content.
     fn save(&self) -> (PathBuf, Vec<u8>) {
         let path = self.run.path("cluster.backup");
-        let saved = self.kes(&["cluster", "snapshot", "save", text(&path), "-k"]);
+        let saved = self.kes(&["cluster", "snapshot", "save", "--force", text(&path), "-k"]);
         assert!(saved.status.success(), "{saved:?}");
         let content = std::fs::read(&path).expect("backup");
         (path, content)
-    }
-
-    /// Returns the contents of the files in the cluster's directory whose names start with `prefix`.
-    fn files_named(&self, prefix: &str) -> Vec<Vec<u8>> {
-        named_files_below(self.run.dir(), |_| false, |name| name.starts_with(prefix))
-            .into_iter()
-            .map(|(_, content)| content)
-            .collect()
     }
 
     async fn call(&self, method: &str, path: &str, body: &str) -> Response {
@@ -341,124 +333,16 @@ async fn a_truncated_or_corrupted_backup_is_rejected() {
     assert_eq!(new.hmac("canary").await, hmac);
 }
 
-/// A nightly job keeps saving to the same snapshot file. It must not overwrite the file once the cluster has lost most
-/// of its keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_does_not_overwrite_one_with_far_more_keys() {
+async fn only_force_replaces_a_file() {
     let cluster = SingleNodeCluster::new(None);
-    cluster.create_many("many", 9).await;
-    let (path, _) = cluster.save();
-    cluster.create_many("more", 1).await;
-    let (_, second) = cluster.save();
-
-    let delete = |name: String| {
-        let cluster = &cluster;
-        async move {
-            let path = format!("/v1/key/delete/{name}");
-            assert_eq!(cluster.call("DELETE", &path, "").await.status, 200);
-        }
-    };
-
-    for number in 0..5 {
-        delete(format!("many-{number}")).await;
-    }
-    let (_, third) = cluster.save();
-    assert_ne!(second, third);
-
-    for number in 5..9 {
-        delete(format!("many-{number}")).await;
-    }
-
-    let save = |force: &[&str]| {
-        let args = ["cluster", "snapshot", "save", "-k", text(&path)];
-        cluster.kes(&[&args[..], force].concat())
-    };
-
-    let refused = save(&[]);
-    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    let complaint = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(
-        complaint.contains("the old snapshot has 5 keys, and the new one 1"),
-        "{complaint}"
-    );
-    assert_eq!(std::fs::read(&path).expect("the backup"), third);
-    let aside = std::fs::read(cluster.run.path("cluster.backup.new")).expect("the new backup");
-    assert_ne!(aside, third);
-
-    // After all volumes are lost, the same job runs against a new cluster.
-    let fresh = SingleNodeCluster::new(Some(&cluster.root_key()));
-    fresh.run.write("cluster.backup", &third);
-    let refused = fresh.kes(&["cluster", "snapshot", "save", "-k", "cluster.backup"]);
-    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    let complaint = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(
-        complaint.contains("the old snapshot is of another cluster"),
-        "{complaint}"
-    );
-
-    let forced = save(&["--force"]);
-    assert!(
-        forced.status.success() && forced.stdout.is_empty(),
-        "{forced:?}"
-    );
-    assert_ne!(std::fs::read(&path).expect("the backup"), third);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_force_replaces_a_file_that_is_not_a_snapshot() {
-    let cluster = SingleNodeCluster::new(None);
+    let (path, first) = cluster.save();
     cluster.create_many("key", 1).await;
-    let root_key = cluster.root_key();
-    let save =
-        |more: &[&str]| cluster.kes(&[&["cluster", "snapshot", "save", "-k"], more].concat());
-    let refused = save(&["root.key"]);
-    let complaint = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(1), "{complaint}");
-    assert!(complaint.contains("it is not a snapshot"), "{complaint}");
-    assert!(cluster.root_key() == root_key && cluster.files_named("root.key.").is_empty());
 
-    cluster.run.write("notes", "text");
-    cluster.run.write("empty", "");
-    for args in [&["--force", "notes"][..], &["notes"], &["empty"]] {
-        let saved = save(args);
-        assert!(
-            saved.status.success() && saved.stderr.is_empty(),
-            "{saved:?}"
-        );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_cannot_be_compared_is_kept_under_another_name() {
-    let cluster = SingleNodeCluster::new(None);
-    cluster.create_many("key", 1).await;
-    let (_, mut damaged) = cluster.save();
-    damaged.pop();
-    for count in 1..=2 {
-        cluster.run.write("cluster.backup", &damaged);
-        assert_ne!(cluster.save().1, damaged);
-        assert_eq!(
-            cluster.files_named("cluster.backup."),
-            vec![damaged.clone(); count]
-        );
-    }
-    cluster.save();
-    assert_eq!(cluster.files_named("cluster.backup.").len(), 2);
-}
-
-/// After a refusal, the file `FILE.new` can have the only copy of a key too.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_save_does_not_destroy_the_file_of_an_earlier_refusal() {
-    let lost = SingleNodeCluster::new(None);
-    lost.create_many("key", 1).await;
-    let ((_, first), (_, second)) = (lost.save(), lost.save());
-    let cluster = SingleNodeCluster::new(Some(&lost.root_key()));
-    cluster.run.write("backup", &first);
-    cluster.run.write("backup.new", &second);
-    let refused = cluster.kes(&["cluster", "snapshot", "save", "-k", "backup"]);
+    let refused = cluster.kes(&["cluster", "snapshot", "save", "-k", text(&path)]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    assert_eq!(cluster.files_named("backup.new."), [second]);
-    assert!(cluster.files_named("backup").contains(&first));
+    assert_eq!(std::fs::read(&path).expect("the file"), first);
+    assert_ne!(cluster.save().1, first);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -493,8 +377,8 @@ async fn saving_a_backup_without_keys_prints_a_warning() {
     let config = single_node_config(&run);
     let fronted = format!("{config}keystore:\n  fs:\n    path: {{RUN}}/keys\n");
     let server = Server::with_config(&run, "server.yml", &fronted);
-    for _ in 0..2 {
-        let save = ["cluster", "snapshot", "save", "-k", "cluster.backup"];
+    for file in ["first", "second"] {
+        let save = ["cluster", "snapshot", "save", "-k", file];
         let saved = run.kes(server.port, &api_key("admin"), &save);
         assert!(
             saved.status.success() && saved.stdout.is_empty(),

@@ -20,7 +20,7 @@ async fn central_server() -> Cluster {
     node.until_key_exists("central-clients").await;
     let policy = json!({"allow": ["/v1/*"], "deny": ["/v1/key/describe/*"]});
     node.run.write("policy.json", policy.to_string());
-    node.kes_ok("policy create edge policy.json");
+    node.kes_ok("policy create --force edge policy.json");
     node.kes_ok(&format!("policy assign edge {}", identity("unknown")));
     node.kes_ok("key create target");
     cluster

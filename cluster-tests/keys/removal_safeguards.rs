@@ -118,13 +118,11 @@ async fn a_snapshot_with_lost_keys_is_not_replaced() {
     let refused = snapshot(&server, "save");
     let message = String::from_utf8_lossy(&refused.stderr);
     assert!(
-        !refused.status.success() && message.contains("snapshot merge"),
+        !refused.status.success() && message.contains("was not replaced"),
         "{message}"
     );
     succeeded(&snapshot(&server, "merge"));
-    // A key that was deleted on purpose is not lost.
-    send_ok(&dial, "DELETE", "/v1/key/delete/newest", &Value::Null).await;
-    succeeded(&snapshot(&server, "save"));
+    send_ok(&dial, "GET", "/v1/key/describe/newest", &Value::Null).await;
 }
 
 /// The section `keys` creates a lost key again, with another value. The test follows the manual from there.

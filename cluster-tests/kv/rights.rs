@@ -67,7 +67,7 @@ async fn the_settings_of_a_mount_need_a_policy_and_are_not_the_secret_named_conf
     let stranger = KvClient::with_token(node, &api_key("unknown"));
     assert_eq!(stranger.status("GET config").await, 403);
 
-    node.kes_ok("access grant app --keys k");
+    node.kes_ok("access grant app --keys k --force");
     let client = KvClient::with_token(node, &node.run.read("app-access/apikey"));
     assert_eq!(client.status("GET config").await, 200);
     assert_eq!(client.get("config").await, "403");

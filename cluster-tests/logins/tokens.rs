@@ -75,7 +75,7 @@ async fn a_token_works_at_every_node_with_the_same_secret_while_its_policy_exist
         "{}",
         in_use.text()
     );
-    first.kes_ok("policy rm stored");
+    first.kes_ok("policy rm --force stored");
     assert_eq!(encrypt(first.port, &token).await, 403);
 }
 

@@ -262,6 +262,8 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
     }
 
     operator.start(&[1, 2, 3]);
+    // The nodes find their former snapshots, and wait.
+    operator.reader.assert_works("kes cluster bootstrap");
     operator.until_status(|status| status.contains("healthy"));
     operator.follow("operate/restore.md", RESTORE);
     let keys = operator.reader.assert_works("kes key ls");

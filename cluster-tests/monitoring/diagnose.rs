@@ -392,6 +392,7 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
     );
     assert!(!kes(server, "allowall", command).status.success() && !path.exists());
     let archive = wait_for("the files of all nodes", WAIT_TIMEOUT, || {
+        std::fs::write(&path, "").expect("emptied");
         kes(server, "admin", command);
         Some(server.run.read("support.tar")).filter(|text| text.matches("/error.log").count() == 3)
     });
@@ -399,7 +400,7 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
     let root_key = server.run.read("root.key");
     let refused = kes(server, "admin", "cluster diagnose --bundle root.key");
     let complaint = String::from_utf8_lossy(&refused.stderr);
-    assert!(complaint.contains("not a support bundle"), "{complaint}");
+    assert!(complaint.contains("file exists"), "{complaint}");
     assert!(server.run.read("root.key") == root_key);
 
     assert_eq!(

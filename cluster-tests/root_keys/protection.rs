@@ -176,6 +176,7 @@ fn a_finished_rotation_causes_a_snapshot_and_a_restore_that_undoes_it_is_reporte
     node.kill();
     std::fs::remove_dir_all(node.run.path("data")).expect("removed");
     node.start();
+    node.kes_ok("cluster bootstrap");
     node.kes_ok("cluster snapshot restore older");
     until_finding(
         node.server(),

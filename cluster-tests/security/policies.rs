@@ -580,7 +580,7 @@ async fn policies_are_changed_on_the_command_line() {
     );
     assert_eq!(create(&mut client, "a2").await, 200, "nothing has changed");
 
-    assert_eq!(kes(&["policy", "rm", "-k", "late", "copy"]), done);
+    assert_eq!(kes(&["policy", "rm", "-kf", "late", "copy"]), done);
     assert_eq!(create(&mut client, "a3").await, 403);
     let record = format!("policy 'late' deleted, and unassigned from {whose}");
     wait_for(&record, WAIT_TIMEOUT, || {

@@ -122,3 +122,26 @@ fn a_server_starts_before_the_host_has_its_address() {
     server.wait().expect("an exit");
     assert!(has_started, "{}", run.read("err"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_has_had_keys_waits_for_its_key_directory() {
+    let (run, port) = (TestDirectory::new(), free_port());
+    let keys = run.path("volume/keys");
+    let config = format!(
+        "address: 127.0.0.1:{port}\nadmin: {{identity: disabled}}\ntls: {{key: server.key, cert: server.crt}}\n\
+         keys: [{{name: a}}]\nkeystore: {{fs: {{path: '{}'}}}}\n",
+        keys.display()
+    );
+    run.write("server.yml", config);
+    Server::start_without_waiting(&run, port).until_logged(&["was created"]);
+
+    std::fs::rename(run.path("volume"), run.path("unmounted")).expect("renamed");
+    let server = Server::start_without_waiting(&run, port);
+    server.until_logged(&["has had keys"]);
+    assert!(!keys.exists());
+
+    std::fs::rename(run.path("unmounted"), run.path("volume")).expect("renamed");
+    wait_for("the start", WAIT_TIMEOUT, || {
+        server.stdout().contains("up and running").then_some(())
+    });
+}

@@ -76,8 +76,11 @@ async fn commands_warn_if_clients_cannot_use_a_key() {
     let node = &cluster.nodes[0];
     run_key_commands(node, &["create plain", "create --type ed25519 k"]);
     for (line, warning) in [
-        ("access grant a --keys k", "needs '--preset sign'"),
-        ("access grant b --keys plain --preset sign", "cannot sign"),
+        ("access grant a --keys k --force", "needs '--preset sign'"),
+        (
+            "access grant b --keys plain --preset sign --force",
+            "cannot sign",
+        ),
         ("key rotate k", "keep using version 1"),
         ("key public k", "signs with version 1"),
         ("key version disable k 1", "need version 1"),

@@ -228,6 +228,14 @@ impl Node {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
+    /// Like [`Self::kes_ok`], but also accepts a change that not every member has confirmed.
+    #[track_caller]
+    pub(crate) fn kes_committed(&self, line: &str) {
+        let output = self.kes(&line.split(' ').chain(["-k"]).collect::<Vec<_>>());
+        let code = output.status.code();
+        assert!(matches!(code, Some(0 | 3)), "{line}: {output:?}");
+    }
+
     /// Runs `kes` with the words of `line` as the admin, checks that it fails, and returns all of its output.
     #[track_caller]
     pub(crate) fn kes_error(&self, line: &str) -> String {

@@ -158,7 +158,8 @@ impl TestDirectory {
 
 /// Runs a command to completion. Kills it and panics if it takes longer than `limit`.
 pub(crate) fn output_within(command: &mut Command, limit: Duration) -> Output {
-    let child = command
+    // In the foreground of the terminal that runs the tests, a purge would ask a question there.
+    let child = std::os::unix::process::CommandExt::process_group(command, 0)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()

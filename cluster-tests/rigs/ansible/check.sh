@@ -84,6 +84,7 @@ installation() {
 }
 
 start_minio() {
+    kes key create minio-default
     kes access grant minio --keys 'minio*' --preset object-store --sidecar >/dev/null
     kes sidecar minio-access >sidecar.log 2>&1 &
     retry 30 env -C minio-access curl -fsS --cacert sidecar.crt --cert client.crt --key client.key https://127.0.0.1:7370/v1/ready

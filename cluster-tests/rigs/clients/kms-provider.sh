@@ -9,7 +9,7 @@ set_up_key() {
     add_command kes "${kes:?}"
     PATH=${work:?}/commands:$PATH paste_into bash "$(commands "$manual" 'Set it up')"
     identity=$("$kes" identity of kubernetes.apikey)
-    commands "$manual" 'Set it up' yaml 1 | grep -o '/v1/.*' | jq -Rn '{allow: [inputs]}' | "$kes" policy create kubernetes -
+    commands "$manual" 'Set it up' yaml 1 | grep -o '/v1/.*' | jq -Rn '{allow: [inputs]}' | "$kes" policy create --force kubernetes -
     "$kes" policy assign kubernetes "$identity"
 }
 

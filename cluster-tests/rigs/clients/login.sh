@@ -35,7 +35,7 @@ jwt_of keswick >nodes/reviewer.token
 cp certificates/apiserver.crt nodes/kubernetes-ca.pem
 "$kes" cluster root-key new --out nodes/token.key
 "$kes" key create ceph-data
-"$kes" policy create ceph - <<<'{"allow": ["/v1/key/encrypt/ceph-*"]}'
+"$kes" policy create --force ceph - <<<'{"allow": ["/v1/key/encrypt/ceph-*"]}'
 DEV_CLUSTER_CONFIG="$(commands "$manual" 'Without the chart' yaml | sed s/kubernetes.example.org/127.0.0.1/)
         short: {namespaces: 'rook-*', service_accounts: '*', audience: kms, policy: ceph, ttl: 15s}
     jwt:

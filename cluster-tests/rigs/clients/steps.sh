@@ -83,7 +83,7 @@ api_key_for() { # KEY OPERATION...
         rules+="\"$rule\","
     done
     new=$("$kes" identity 2>/dev/null) && identity=$("$kes" identity of "$new") &&
-        "$kes" policy create "$identity" - <<<"{\"allow\": [${rules%,}]}" >&2 &&
+        "$kes" policy create --force "$identity" - <<<"{\"allow\": [${rules%,}]}" >&2 &&
         "$kes" policy assign "$identity" "$identity" >&2 &&
         echo "$new"
 }

@@ -22,7 +22,7 @@ def keys(client: Client) -> None:
         "edit --description text --tag a=b --deletion-allowed false one", "info one", "info --json one",
         "rm two", "ls --deleted --json", "restore two", "rm two", "restore --as five two", "rm five", "purge five",
         "rm --force four", "purge --force four",
-        "ls", "ls --json", "version disable one 1", "version rm one 1", "version purge one 1",
+        "ls", "ls --json", "edit --deletion-allowed true one", "version disable one 1", "version rm one 1", "version purge one 1",
     ):
         client.command(f"key {line}")
 
@@ -40,7 +40,7 @@ def at_terminal(client: Client) -> None:
 
 def policies(client: Client) -> None:
     other = client.identities["other"]
-    (client.server.directory / "policy.json").write_text(json.dumps({"allow": ["/v1/key/*"], "deny": ["/v1/key/delete/*"]}))
+    (client.server.directory / "policy.json").write_text(json.dumps({"allow": ["/v1/key/describe/*"], "deny": ["/v1/key/delete/*"]}))
     client.command("policy create app policy.json")
     client.command(f"policy assign app {other}")
     for line in ("policy info app", "policy show app", "policy ls", "identity info", f"identity info {other}", "identity ls"):

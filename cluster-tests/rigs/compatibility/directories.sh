@@ -30,6 +30,7 @@ make_archive() {
     start_cluster
     admin cluster save-id kes-cluster
     admin access grant app --keys 'app*'
+    admin key create minio-default
     admin access grant minio --keys 'minio*' --preset object-store "${sidecar[@]}"
     for key in app-key minio-key; do admin key create $key && admin key dek $key >$key.json; done
 
@@ -90,6 +91,8 @@ check_archive() {
 
     sha256sum {app,minio}-access/{apikey,client.key} >credentials
     if [ -e minio-access/sidecar.yml ]; then sha256sum minio-access/sidecar.{crt,key} >>credentials && checked+=", sidecar"; fi
+    # The older archives are from a store that has never started.
+    admin key create --if-missing minio-default
     repeat_grants
     check_clients
 

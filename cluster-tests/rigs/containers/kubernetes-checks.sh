@@ -432,7 +432,7 @@ start_provider() {
     kes init --nodes 3 --port 8373 >/dev/null
     outer start_outer_nodes
     identity=$(outer bash -euc "$(commands "$secrets_manual" 'Set it up')" | tail -n 1)
-    commands "$secrets_manual" 'Set it up' yaml 1 | grep -o '/v1/.*' | jq -Rn '{allow: [inputs]}' | outer kes policy create kubernetes -
+    commands "$secrets_manual" 'Set it up' yaml 1 | grep -o '/v1/.*' | jq -Rn '{allow: [inputs]}' | outer kes policy create --force kubernetes -
     outer kes policy assign kubernetes "$identity"
     outer env KES_API_KEY="$(cat kubernetes.apikey)" kes kubernetes-kms --key kubernetes --socket /run/kes-kms/kms.sock >/logs/provider.log 2>&1 &
     # The file ends with the provider `identity`. Put ours above it.

@@ -14,6 +14,7 @@ mc() { client "$mc" --config-dir "$work/mc" --quiet "$@"; }
 
 client "$kes" init --audit --nodes 3 >/dev/null
 start_nodes 1 2 3
+admin key create minio-default
 admin access grant minio --keys 'minio*' --preset object-store >/dev/null
 admin key create minio-objects
 for node in 1 2 3; do

@@ -63,6 +63,7 @@ create_cluster() {
     client "$kes" init --nodes 3 >/dev/null
     start_nodes 1 2 3
     admin cluster save-id kes-cluster >/dev/null
+    admin key create minio-default
     admin access grant minio --keys 'minio*' --preset object-store >/dev/null
 }
 restart_nodes() { # N...

@@ -75,7 +75,7 @@ def one_request() -> None:
 
 def add_tenants(cluster: Cluster) -> None:
     """Gives each of `COUNT` tenants a key, a policy and an identity. Every tenth is an object store, and the others only encrypt."""
-    shell("kes access grant store --preset object-store --keys 'NAME-*'; kes access grant app --keys 'NAME-*'")
+    shell("kes access grant store --preset object-store --keys 'NAME-*' --no-protect; kes access grant app --force --keys 'NAME-*'")
     store, app = (json.loads(shell(f"kes policy show {name}")) for name in ("store", "app"))
 
     def policy(number: int) -> bytes:
@@ -103,7 +103,7 @@ def distance() -> None:
         shell("kes key create --if-missing tenant0-default 2>/dev/null || kes key restore tenant0-default")
         return result
 
-    for command in ("key ls --long", "access ls", "identity ls --long", "diagnose", "key rm tenant0-default"):
+    for command in ("key ls --long", "access ls", "identity ls --long", "diagnose", "key rm --yes tenant0-default"):
         own, released = measure("kes", command), measure("released", command)
         print(f"{command}: {own.seconds:.1f} s, and the release {released.seconds:.1f} s", flush=True)
 

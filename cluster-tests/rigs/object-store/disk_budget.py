@@ -149,13 +149,13 @@ def stop_changes(cluster: Cluster) -> None:
         wait_for("a refusal", lambda: "nearly full" in attempt(f"timeout 5 kes key create {at_leader} probe").stderr)
         assert "nearly full" in attempt(f"kes key rm --yes {at_leader} late").stderr
 
-    shell(f"kes access revoke policy {at_leader}")
+    shell(f"kes access revoke policy {at_leader} || [ $? = 3 ]")
 
     leave_free(leader, 50)
     until_full(len(cluster.machines))
     assert "nearly full" in attempt(f"kes key create {at_leader} refused").stderr
-    shell(f"kes identity rm $(kes identity of identity-access/apikey) --server {current(cluster)[-1].url}")
-    shell(f"kes key disable disabled {at_leader}")
+    shell(f"kes identity rm $(kes identity of identity-access/apikey) --server {current(cluster)[-1].url} || [ $? = 3 ]")
+    shell(f"kes key disable disabled {at_leader} || [ $? = 3 ]")
     for client in ("policy", "identity", "disabled"):
         until_status(client, current(cluster), "403")
     print("50 MiB: changes have stopped; revocations work")

@@ -136,7 +136,7 @@ class Site:
         assert self.endpoints() == [endpoint] * 4
 
     def protect(self, default_key: str) -> None:
-        shell(commands("5. Protect the default key") + commands("6. Check the backup"))
+        shell(commands("5. Check the backup"))
         assert not succeeds(f"kes key rm {default_key}"), "the default key is not protected"
 
 
@@ -171,7 +171,7 @@ def set_up() -> Site:
     site.set_rules("minio-default")
     site.protect("minio-default")
 
-    diagnosis = attempt(commands("7. Check the store")).stdout
+    diagnosis = attempt(commands("6. Check the store")).stdout
     assert_readable(diagnosis)
     [announced] = re.findall(r"`critical`, with `(.*?) …`", (PAGES / "deploy/minio.md").read_text())
     assert re.search(f"^critical .*{announced}", diagnosis, re.MULTILINE), diagnosis
@@ -447,7 +447,7 @@ def questions(site: Site) -> None:
     shell("mc replicate add store/replicated --remote-bucket $MC_HOST_target/replicated")
     assert not is_replicated("replicated/refused")
 
-    shell("kes access grant target --keys 'minio*' --default-key minio-default --preset object-store")
+    shell("kes access grant target --force --keys 'minio-*' --default-key minio-default --preset object-store")
     start_target(". target-access/service.env")
     wait_for("a replicated object", lambda: is_replicated(f"replicated/{new_marker()[5:]}"))
     shell("mc replicate rm --all --force store/replicated")
@@ -456,7 +456,7 @@ def questions(site: Site) -> None:
 
 def restore(site: Site) -> None:
     """Loses all nodes, and restores a scheduled snapshot that is older than MinIO's API key."""
-    script = commands("6. Check the backup").strip() + " --json"
+    script = commands("5. Check the backup").strip() + " --json"
     wait_for("a backup of all keys", lambda: re.search(r'without_verified_backup": *0', attempt(script).stdout), seconds=300)
     shell("kes backup backup")
     api_key(site)

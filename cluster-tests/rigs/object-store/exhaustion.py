@@ -211,7 +211,7 @@ def busy_client() -> None:
 
     paths = ("key/create/*", "key/delete/*", "kv/list/*", "kv/write/*", *COSTLY_PATHS)
     Path("app.json").write_text(json.dumps({"allow": [f"/v1/{path}" for path in paths]}))
-    shell("kes access grant app --keys 'minio-*'; kes policy create app app.json; kes policy create others app.json")
+    shell("kes access grant app --keys 'minio-*' --force; for name in app others; do kes policy create --force $name app.json; done")
     shell("kes access grant alice --preset admin")
     token = {"x-vault-token": Path("app-access/apikey").read_text().strip()}
     fill_state(hosts, token)

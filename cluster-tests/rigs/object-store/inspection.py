@@ -55,7 +55,7 @@ def set_up(site: Site) -> None:
     headers = {f"x-amz-server-side-encryption-customer-{name}": value for name, value in customer_key.items()}
     over_tls(site.store, headers)
 
-    assert f"checked only a sample: 3 objects in 2 buckets at http://127.0.0.1:{PORT}" in shell(commands("7. Check the store"))
+    assert f"checked only a sample: 3 objects in 2 buckets at http://127.0.0.1:{PORT}" in shell(commands("6. Check the store"))
     assert re.search(r"auto +1 +encrypted with a customer's key", shell(commands("Read all objects", page=PAGE)))
     assert Path("problems.jsonl").read_text() == ""
 
@@ -122,9 +122,9 @@ def rights(_: Site) -> None:
 
 def status_right(site: Site) -> None:
     """MinIO works although its policy lacks /v1/status, as in the example of the Operator."""
-    shell("""kes access grant direct --keys 'minio*' --preset object-store
+    shell("""kes access grant direct --force --keys 'minio-*' --preset object-store
         kes policy show --json direct | jq '{allow: .allow | del(.["/v1/status"])}' >direct.json
-        kes policy create direct direct.json""")
+        kes policy create --force direct direct.json""")
     restart(site.store, ". ./direct-access/env")
     [finding] = Report("store --all-objects").expect("store_not_checked").problems
     assert "/v1/status" in finding["action"] and "sidecar" not in finding["action"]

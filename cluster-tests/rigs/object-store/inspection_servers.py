@@ -39,9 +39,16 @@ def skipped_log(site: Site) -> None:
         wait_for("the failed replication", partial(logged, site, PORT, f"rule/{name}("))
     assert logged(site, PORT, "rule/first(") == 1
 
+    # Only the first of these checks reads the log.
+    for _ in range(3):
+        Report("store")
+    put("third", PORT)
+    wait_for("the failed replication", partial(logged, site, PORT, "rule/third("))
+    assert logged(site, PORT, "rule/third(") <= 2
+
     wait_for("the finding", lambda: Report("store --skip-log").problems)
     finding = Report("store --all-objects --skip-log").expect("replication_failed").finding("replication_failed")
-    assert finding["bucket"] == "rule" and finding["objects"][0]["name"] in ("first", "second")
+    assert finding["bucket"] == "rule" and finding["objects"][0]["name"] in ("first", "second", "third")
 
 
 def healthy_servers(site: Site) -> None:

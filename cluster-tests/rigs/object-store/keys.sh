@@ -30,8 +30,8 @@ has_users() { # needs a timeout: the object store never responds while it can't 
 }
 
 "$kes" identity new --key "$work/client.key" --cert "$work/client.crt" >/dev/null
-"$kes" policy create hmac - <<<'{"allow": ["/v1/key/hmac/*"]}'
-"$kes" policy assign hmac "$("$kes" identity of "$work/client.crt")"
+"$kes" policy create --force hmac - <<<'{"allow": ["/v1/key/hmac/*"]}'
+"$kes" policy assign --force hmac "$("$kes" identity of "$work/client.crt")"
 start_store
 mc mb kes/bucket
 mc admin user add kes user user-password
@@ -48,7 +48,7 @@ reads "after a restart of the store" before after
 has_users || fail "the users of the store are gone"
 
 step "version 1 is disabled"
-"$kes" key version disable "$default" 1
+"$kes" key version disable --yes "$default" 1
 restart_store
 reads "without version 1" after
 # src/docs/use/keys.md states that the object store can't read its old objects and its users without key version 1.
@@ -60,7 +60,7 @@ has_users || fail "the users of the store are gone"
 
 step "the default key is removed, and the store creates another one"
 stop "$store"
-"$kes" key rm "$default"
+"$kes" key rm --yes "$default"
 start_store
 put new
 [ "$(hmac)" != "$root" ] || fail "the key is the same"

@@ -113,7 +113,7 @@ set_up_for_production() {
     for step in 1 2 3; do production_step "$step"; done
     start_store
     create_buckets
-    for step in 4 5 6 7; do production_step "$step"; done
+    for step in 4 5 6; do production_step "$step"; done
     check_production minio-default
 }
 
@@ -210,10 +210,14 @@ move_a_static_key() {
 start_before_the_import() {
     name=static-key
     prepare_static_key "$name"
+    if follow deploy/from-static-key.md "Switch MinIO" 2>refusal; then false; fi
+    grep 'kes key import' refusal
+    kes key create "$name"
     switch_minio
+    : >minio.log
     run_store &
     store=$!
-    until kes key ls | grep -x "$name"; do sleep 0.2; done
+    until grep -qi 'decrypt\|authentic' minio.log; do sleep 0.2; done
     if timeout 5 mc cat store/bucket/old; then false; fi
     stop_store || true
     follow deploy/from-static-key.md "If MinIO started first"

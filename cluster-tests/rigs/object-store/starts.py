@@ -94,9 +94,10 @@ def outage(cluster: Cluster, _: Machine) -> Iterator[None]:
 def commands(cause: str, repair: str) -> Event:
     @contextmanager
     def event(_cluster: Cluster, _victim: Machine) -> Iterator[None]:
-        shell(cause)
+        # After the removal of a member, a withdrawal of access counts as unconfirmed for some minutes.
+        shell(f"{cause} || [ $? = 3 ]")
         yield
-        shell(repair)
+        shell(f"{repair} || [ $? = 3 ]")
 
     return event
 
@@ -110,7 +111,13 @@ def revoked_and_empty(cluster: Cluster, victim: Machine) -> Iterator[None]:
         yield
 
 
-FORBID_CREATION = """kes policy create minio - <<<'{"allow": ["/v1/key/generate/*", "/v1/key/decrypt/*", "/v1/status"]}'"""
+FORBID_CREATION = """kes policy create --force minio - <<<'{"allow": ["/v1/key/generate/*", "/v1/key/decrypt/*", "/v1/status"]}'"""
+
+# Each way to withdraw the default key without `--yes` must fail, even after the removal of its protection.
+UNCONFIRMED = """kes key rotate minio-default; kes key edit --deletion-allowed true minio-default
+    for command in 'rm minio-default' 'version '{disable,rm,purge}' minio-default 1'; do
+        { ! setsid -w kes key $command; } 2>&1 | grep -e "add '--yes'"
+    done; kes access grant minio"""
 
 # One node responds with 503. MinIO must start.
 ONE_NODE: dict[str, Event] = {
@@ -124,7 +131,10 @@ ONE_NODE: dict[str, Event] = {
 }
 
 # MinIO may use its default key, but not create it. It must start.
-NO_CREATION: dict[str, Event] = {"no-creation": commands(FORBID_CREATION, f"{GRANT} --force")}
+NO_CREATION: dict[str, Event] = {
+    "no-creation": commands(FORBID_CREATION, f"{GRANT} --force"),
+    "unconfirmed-removals": commands(UNCONFIRMED, "kes access grant minio"),
+}
 
 # MinIO must exit.
 NO_ACCESS: dict[str, Event] = {
@@ -132,7 +142,10 @@ NO_ACCESS: dict[str, Event] = {
     "revoked-and-empty": revoked_and_empty,
     "other-keys": commands("kes access grant minio --keys other --force", f"{GRANT} --force"),
     "disabled-key": commands("kes key disable minio-default", "kes key enable minio-default"),
-    "missing-key": commands(f"{FORBID_CREATION}; kes key rm minio-default", f"kes key restore minio-default; {GRANT} --force"),
+    "missing-key": commands(
+        "kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default",
+        "kes key restore minio-default; kes access grant minio",
+    ),
     "outage": outage,
     "restore": restore,
 }
@@ -140,9 +153,9 @@ NO_ACCESS: dict[str, Event] = {
 # MinIO gets a data key, but can't decrypt its configuration. Only the bucket's own rule prevents plain text.
 NO_CONFIGURATION: dict[str, Event] = {
     "disabled-version": commands(
-        "kes key rotate minio-default; kes key version disable minio-default 1", "kes key version enable minio-default 1"
+        "kes key rotate minio-default; kes key version disable --yes minio-default 1", "kes key version enable minio-default 1"
     ),
-    "no-decryption": commands("""kes policy create minio - <<<'{"allow": ["/v1/key/generate/*", "/v1/status"]}'""", f"{GRANT} --force"),
+    "no-decryption": commands("""kes policy create --force minio - <<<'{"allow": ["/v1/key/generate/*", "/v1/status"]}'""", f"{GRANT} --force"),
 }
 
 
@@ -160,6 +173,8 @@ class Suite:
         self.sidecar = Sidecar() if has_sidecar else None
         self.store = Store(processes)
         self.store.check()
+        # An older MinIO has tried to create its default key.
+        assert "denied" not in shell("kes diagnose --json || true")
 
     def play(self, name: str, victim: Machine) -> None:
         if name in UNDER_LOAD:
@@ -223,8 +238,6 @@ def main() -> None:
     parser.add_argument("--creates-first", action="store_true", help="for a MinIO before 2024-04-18, whose first request is a create")
     options = parser.parse_args()
     if options.creates_first:
-        # The create of a disabled key returns "exists", so this MinIO starts.
-        NO_CONFIGURATION["disabled-key"] = NO_ACCESS.pop("disabled-key")
         # That policy denies the create too.
         NO_ACCESS["no-decryption"] = NO_CONFIGURATION.pop("no-decryption")
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from machines import OWN_ADDRESS, Service, shell, succeeds
 from processes import wait_for
 
-GRANT = "kes access grant minio --keys 'minio*' --preset object-store"
+GRANT = "kes key create --if-missing minio-default && kes access grant minio --keys 'minio-*' --preset object-store"
 AT_SIDECAR = "cd minio-access; curl -fsS --cacert sidecar.crt --cert client.crt --key client.key https://127.0.0.1:7370"
 FIRST_PORT = 9001
 

@@ -98,7 +98,7 @@ def alias_url(port: int) -> str:
 
 def finish_set_up() -> None:
     """Takes the steps without which the check of a new store doesn't pass."""
-    shell("mc encrypt set sse-kms minio-default store/auto; kes access grant minio --protect")
+    shell("mc encrypt set sse-kms minio-default store/auto; kes access grant minio")
 
 
 def start_other_minio() -> Service:

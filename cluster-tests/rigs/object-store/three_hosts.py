@@ -27,7 +27,7 @@ def start_single_node(init: str) -> Service:
 
     node = Service("single")
     node.run("exec kes server --config single.yml")
-    shell(f"kes cluster status --wait; kes cluster save-id; kes key create minio-default; {GRANT} --protect")
+    shell(f"kes cluster status --wait; kes cluster save-id; {GRANT}")
     return node
 
 

@@ -103,12 +103,12 @@ prints 'Nothing has changed' windows access grant --keys orders orders
 rejects 'orders' windows access grant --keys other Orders
 windows access grant --keys orders --service-dir /etc/orders orders >/dev/null
 prints '^KES_CA_FILE=/etc/orders/servers.crt$' cat orders-access/service.env
-"$kes" access grant --keys orders linux >/dev/null
+"$kes" access grant --keys orders --force linux >/dev/null
 rejects service-dir windows access grant linux
 rejects service-dir windows access grant --keys orders --sidecar store
 
 step "a snapshot, and a file of 100 MB"
-for _ in first repeated; do windows cluster snapshot save "$(windows_path "$PWD/backup ü.snapshot")" >/dev/null; done
+for _ in first repeated; do windows cluster snapshot save --force "$(windows_path "$PWD/backup ü.snapshot")" >/dev/null; done
 is_private 'backup ü.snapshot'
 prints '"orders"' "$kes" cluster snapshot show --json --key "$work/nodes/root.key" 'backup ü.snapshot'
 head -c 100000000 /dev/urandom >'data ß.bin'
@@ -169,7 +169,7 @@ stop_server
 step "refusals, which change nothing"
 "$kes" init >/dev/null
 "$kes" cluster root-key new --out root.key >/dev/null
-"$kes" access grant --keys 'minio*' --preset object-store --sidecar minio >/dev/null 2>&1
+"$kes" access grant --keys 'minio*' --preset object-store --no-protect --sidecar minio >/dev/null 2>&1
 head -c 32 /dev/urandom >master.key
 mkdir keys
 configuration "keystore: {fs: {path: keys}}" >fs.yml
