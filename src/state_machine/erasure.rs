@@ -18,9 +18,12 @@ impl State {
     /// Returns whether older snapshots may have keys that were deleted for good. A restored cluster
     /// doesn't know the deletions of its predecessor.
     pub fn may_have_deleted_keys(&self) -> bool {
-        self.purge_count() > 0
-            || self.hours_until_erasure().is_some()
-            || self.header.restored.is_some()
+        self.purge_count() > 0 || self.hours_until_erasure().is_some() || self.is_restored()
+    }
+
+    /// Returns whether the cluster has begun with the restore of a snapshot file.
+    pub fn is_restored(&self) -> bool {
+        self.header.restored.is_some()
     }
 
     /// Returns within how many hours the nodes begin to erase deleted keys, or `None` if no erasure

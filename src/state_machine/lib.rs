@@ -66,6 +66,6 @@ pub use record::{
     SealedVersion, VersionRecord, VersionStage,
 };
 pub use sites::{SiteChange, Sites};
-pub use state::{Change, RecordCounts, State};
+pub use state::{Change, RecordCounts, RestoredDigest, RestoredRevision, State};
 pub use stored_size::StoredSize;
 pub use unconfirmed::UnconfirmedState;

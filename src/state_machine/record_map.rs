@@ -1,6 +1,7 @@
 //! A map of records by name that keeps track of the memory that it takes.
 
 use std::ops::Deref;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rpds::RedBlackTreeMapSync;
 
@@ -47,10 +48,25 @@ impl<T: HeapSize> HeapSize for Vec<T> {
 }
 
 /// Records by name. Clones share the records that neither of them changes.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub(crate) struct Map<T> {
     records: RedBlackTreeMapSync<String, T>,
     memory_bytes: usize,
+    /// Identifies the last change. Maps of this process with the same revision are equal.
+    pub(crate) revision: u64,
+}
+
+impl<T: PartialEq> PartialEq for Map<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.records == other.records
+    }
+}
+
+impl<T: Eq> Eq for Map<T> {}
+
+fn next_revision() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 impl<T> Default for Map<T> {
@@ -58,6 +74,7 @@ impl<T> Default for Map<T> {
         Self {
             records: RedBlackTreeMapSync::default(),
             memory_bytes: 0,
+            revision: 0,
         }
     }
 }
@@ -75,12 +92,14 @@ impl<T: HeapSize> Map<T> {
     pub(crate) fn insert_mut(&mut self, name: String, record: T) {
         self.memory_bytes -= self.memory_bytes_of(&name);
         self.memory_bytes += entry_bytes::<T>(name.len()) + record.heap_bytes();
+        self.revision = next_revision();
         self.records.insert_mut(name, record);
     }
 
     /// Removes the record `name`, and returns whether it existed.
     pub(crate) fn remove_mut(&mut self, name: &str) -> bool {
         self.memory_bytes -= self.memory_bytes_of(name);
+        self.revision = next_revision();
         self.records.remove_mut(name)
     }
 

@@ -37,6 +37,8 @@ use crate::record::{
 use crate::record_map::Map;
 use crate::sites::Sites;
 
+pub use self::snapshot_content::{RestoredDigest, RestoredRevision};
+
 /// The replicated state of a cluster. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct State {

@@ -3,14 +3,48 @@
 //! A *snapshot file* is a backup, which can be restored into another cluster. Unlike a Raft
 //! snapshot, it leaves out records such as those of the members.
 
+use std::fmt;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
 use super::State;
 use crate::image;
-use crate::record::{Digest32, Header, KeyLocation};
+use crate::record::{Digest32, Header, KeyLocation, KeyRecord};
 use crate::record_map::Map;
+
+/// Identifies everything that a restore loads, and the location of the keys. A snapshot file is
+/// *current* if it has the digest of the cluster's state.
+///
+/// The digests of the records are added up, so that a file can be read in parts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RestoredDigest {
+    /// Sum for the records that belong to a key name.
+    keys: u128,
+    /// Sum for the other records, which every part has.
+    shared: u128,
+}
+
+impl RestoredDigest {
+    /// Adds the digest of another [part](crate::image::Selection::Part) of the same file.
+    pub fn add_part(&mut self, part: Self) {
+        self.keys = self.keys.wrapping_add(part.keys);
+        self.shared = part.shared;
+    }
+}
+
+impl fmt::Display for RestoredDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.keys.wrapping_add(self.shared))
+    }
+}
+
+/// Changes whenever the [`RestoredDigest`] may have changed. It is valid only in this process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestoredRevision {
+    header: Arc<Header>,
+    maps: [u64; 8],
+}
 
 impl State {
     /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the
@@ -38,6 +72,65 @@ impl State {
             ..Header::default()
         };
         self.content(header).digest()
+    }
+
+    /// Returns the digest that says whether a snapshot file is current. Reads the whole state.
+    pub fn restored_digest(&self) -> RestoredDigest {
+        let mut digest = RestoredDigest::default();
+        for (id, value) in self.restored().records() {
+            let hash = Sha256::new_with_prefix(image::prefix(&id, &value)).chain_update(&value);
+            let hash: Digest32 = hash.finalize().into();
+            let summand = u128::from_le_bytes(std::array::from_fn(|index| hash[index]));
+
+            let sum = match id.key_name() {
+                Some(_) => &mut digest.keys,
+                None => &mut digest.shared,
+            };
+            *sum = sum.wrapping_add(summand);
+        }
+        digest
+    }
+
+    /// Returns the value by which [`Self::restored_digest`] can be cached. Reads no record.
+    pub fn restored_revision(&self) -> RestoredRevision {
+        let restored = self.restored();
+        RestoredRevision {
+            maps: [
+                restored.policies.revision,
+                restored.identities.revision,
+                restored.keys.revision,
+                restored.versions.revision,
+                restored.settings.revision,
+                restored.deleted.revision,
+                restored.removed_versions.revision,
+                restored.attributes.revision,
+            ],
+            header: restored.header,
+        }
+    }
+
+    /// Returns what a restore would load from a snapshot of this state, with the location of the
+    /// keys and without the cluster clock.
+    fn restored(&self) -> Self {
+        let header = Header {
+            cluster_id: self.header.cluster_id,
+            roots: self.header.roots.clone(),
+            place: self.header.place,
+            ..Header::default()
+        };
+        Self {
+            keys: self.saved_keys(),
+            ..self.content(header)
+        }
+    }
+
+    /// Returns the keys that a snapshot file saves. It omits them during a migration into the
+    /// cluster, because they are only a copy of the external keystore and may be incomplete.
+    fn saved_keys(&self) -> Map<KeyRecord> {
+        match self.key_location() {
+            KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
+            _ => self.keys.clone(),
+        }
     }
 
     /// Returns a copy of the state with the given header, keeping only the records that are
@@ -69,15 +162,7 @@ impl State {
 
     /// Returns the state to save in a snapshot file: the records that a restore loads, and also the
     /// claims and the remembered outcomes of successful requests.
-    ///
-    /// Keys are omitted during a migration into the cluster, because they are only a copy of the
-    /// external keystore and may be incomplete.
     pub fn for_snapshot(&self) -> Self {
-        let keys = match self.key_location() {
-            KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
-            _ => self.keys.clone(),
-        };
-
         // The *cluster clock* counts hours. Key versions, settings and removed keys have deadlines
         // on that clock, so it must be saved with such records. Otherwise it is reset like the
         // fields below.
@@ -113,10 +198,13 @@ impl State {
         }
 
         Self {
-            keys,
+            keys: self.saved_keys(),
             claims: self.claims.clone(),
             answers: successes,
             ..self.content(header)
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
