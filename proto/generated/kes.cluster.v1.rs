@@ -1055,12 +1055,16 @@ pub struct ReportResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub json: ::prost::bytes::Bytes,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListSnapshotFilesRequest {
     /// Requests an early file, unless the node has one whose name has a later Unix time.
     #[prost(int64, optional, tag = "1")]
     pub newer_than: ::core::option::Option<i64>,
+    /// What the caller knows about backup jobs, as JSON. If it is set, the node lists no files, and
+    /// responds with what it knows itself.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub job: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]

@@ -127,15 +127,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write scheduled snapshots."
           runbook: src/docs/repair/alerts.md#kessnapshotfailing
-      # The metric comes from `kes backup --metrics`, through the node exporter of the backup machine.
+      # The second metric comes from `kes backup --metrics`, through the node exporter of the backup
+      # machine. It vanishes with that machine, so its last value counts for an hour.
       - alert: KesBackupTooOld
         expr: >-
-          time() - kes_backup_last_success_timestamp_seconds > 600
+          kes_cluster_backup_overdue{job="kes"} == 1
+          or time() - max_over_time(kes_backup_last_success_timestamp_seconds[1h]) > 600
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "The backup in {{ $labels.folder }} on {{ $labels.instance }} has not succeeded for 15 minutes."
+          summary: "{{ $labels.instance }} has seen no successful backup for 15 minutes."
           runbook: src/docs/repair/alerts.md#kesbackuptooold
       - alert: KesFollowerLagging
         expr: >-

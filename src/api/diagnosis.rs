@@ -16,7 +16,9 @@ use keswick_cluster::ClusterAdmin;
 use keswick_keys::on_blocking_pool;
 use keswick_resolver::Resolver;
 use keswick_telemetry::metrics::Format;
-use keswick_wire::diagnosis::{AuditFacts, BundleFiles, NodeReport, ReportScope, Survey, Usage};
+use keswick_wire::diagnosis::{
+    AuditFacts, BundleFiles, MemberFacts, NodeReport, ReportScope, Survey, Usage,
+};
 use keswick_wire::go_json::to_go_json;
 
 use crate::context::Api;
@@ -168,10 +170,10 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         clients,
         more_clients,
         restarts: api.restarts.clone(),
-        cluster: api
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.facts(routes.kv_mounts())),
+        cluster: api.cluster.as_ref().map(|cluster| MemberFacts {
+            backup_job: Some(crate::store_view::backup_job(api, cluster)),
+            ..cluster.facts(routes.kv_mounts())
+        }),
         files: (scope == ReportScope::Bundle).then(|| bundle_files(api)),
     }
 }

@@ -10,8 +10,11 @@ use keswick_keys::gateway::{KeystoreStatusSnapshot, StoreStatus};
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::migration::MigrationView;
 use keswick_telemetry::keystore::{KeystoreCallStats, KeystoreStats, RemoteKeystoreStats};
+use keswick_telemetry::metrics::ClusterStats;
 use keswick_telemetry::metrics::{NodeStats, ResourceStats};
+use keswick_wire::backup_job::BackupJobStatus;
 use keswick_wire::diagnosis::ConfigFacts;
+use keswick_wire::routes;
 use keswick_wire::status::{CacheStatus, KeystoreMigration, KeystoreStatus};
 use tokio::time::Instant;
 
@@ -120,7 +123,14 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
             .audit
             .audit_log()
             .map(|audit_log| audit_log.buffered_bytes() as u64),
-        cluster: api.cluster.as_ref().map(ClusterAdmin::metrics),
+        cluster: api.cluster.as_ref().map(|cluster| {
+            let job = backup_job(api, cluster);
+            ClusterStats {
+                backup_age: job.confirmed_age,
+                is_backup_overdue: job.is_overdue,
+                ..cluster.metrics()
+            }
+        }),
         has_failed_reload: config.reload_failed,
         would_not_start: config.restart_problem.is_some(),
         recent_crashes: api.restarts.recent_crashes(Timestamp::now().seconds),
@@ -217,6 +227,15 @@ fn timestamp_from_now(seconds: i64) -> String {
         nanos: 0,
     };
     time.to_rfc3339()
+}
+
+/// Returns the state of the backup jobs. A job is expected only while a policy allows its route.
+pub(crate) fn backup_job(api: &Api, cluster: &ClusterAdmin) -> BackupJobStatus {
+    cluster.backup_job(|| {
+        api.authorizer
+            .policies()
+            .is_allowed_to_any_client(routes::CLUSTER_BACKUP_LIST)
+    })
 }
 
 #[cfg(test)]

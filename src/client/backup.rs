@@ -55,8 +55,18 @@ impl Client {
     ///
     /// `newer_than` doesn't filter the listing. It asks the members to write a new file soon,
     /// unless they have one from after this Unix time.
-    pub async fn list_backup(&self, newer_than: Option<i64>) -> Result<BackupSource, ClientError> {
-        let query = newer_than.map_or_else(String::new, |time| format!("?newer_than={time}"));
+    ///
+    /// `holds` reports the digest of the newest intact copy, if there is one.
+    pub async fn list_backup(
+        &self,
+        newer_than: Option<i64>,
+        holds: Option<&str>,
+    ) -> Result<BackupSource, ClientError> {
+        let newer_than = newer_than.map_or_else(String::new, |time| format!("&newer_than={time}"));
+        let query = format!(
+            "?holds={}{newer_than}",
+            utf8_percent_encode(holds.unwrap_or("none"), PATH_SEGMENT)
+        );
         let call = Call::new(
             Method::GET,
             format!("{}{query}", routes::CLUSTER_BACKUP_LIST),

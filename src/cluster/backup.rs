@@ -5,12 +5,27 @@
 //! An *essential key* is one that an operator has marked, so that nodes encrypt with it even
 //! without a quorum.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use keswick_base::clock::Timestamp;
 use keswick_raft::SnapshotReadError;
 use keswick_state_machine::State;
 use keswick_wire::backup::{BackupListing, UnsavedNames};
+use keswick_wire::backup_job::{BackupJobStatus, BackupJobTimes};
+use sha2::{Digest as _, Sha256};
 
 use crate::admin::ClusterAdmin;
+use crate::snapshot::schedule::job_silence_max;
+
+/// Returns the digest that a backup folder records for the `value` of a setting.
+pub fn setting_digest(value: &str) -> String {
+    let hash = Sha256::digest(value);
+    format!(
+        "{:016x}",
+        u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
+    )
+}
 
 impl ClusterAdmin {
     /// Lists the snapshot files of all members. Without a quorum, the listing reports that problem
@@ -38,8 +53,33 @@ impl ClusterAdmin {
             keys_elsewhere: state.keys_elsewhere(),
             names: problem.is_none().then(|| self.unsaved_names(&state)),
             problem: problem.unwrap_or_default(),
+            settings: BTreeMap::new(),
             members,
         }
+    }
+
+    /// Records the run of a job that has received `listing`. `holds` is the digest of its newest
+    /// copy, or `None` if it reports none. An admin's run starts no expectation of further runs.
+    pub fn record_backup_job(&self, listing: &BackupListing, holds: Option<&str>, is_admin: bool) {
+        let lags = listing.members.iter().filter_map(|member| {
+            let confirmation = member.confirmation.as_ref()?;
+            let is_held = member.digest_of(&confirmation.file)? == holds?;
+            (is_held && confirmation.lag <= confirmation.lag_max).then_some(confirmation.lag)
+        });
+
+        let now = Timestamp::now().seconds;
+        self.backups().coverage.record.add_job(BackupJobTimes {
+            confirmed: lags.min().map(|lag| now.saturating_sub_unsigned(lag)),
+            expected_since: (!is_admin && holds.is_some()).then_some(now),
+            unreported: (!is_admin && holds.is_none()).then_some(now),
+        });
+    }
+
+    /// Returns the state of the backup jobs. None is overdue unless `is_job_allowed` confirms that
+    /// an identity may still run one.
+    pub fn backup_job(&self, is_job_allowed: impl FnOnce() -> bool) -> BackupJobStatus {
+        let record = &self.backups().coverage.record;
+        record.job_status(job_silence_max(), is_job_allowed)
     }
 
     /// Reads the chunk at `offset` of the file `name` of `member`. It is empty at the end of the

@@ -21,7 +21,7 @@ use crate::secrets::secret_limit_diagnosis;
 
 impl ClusterAdmin {
     /// Returns the facts about this node as a member of its cluster. `kv_mounts` is its setting
-    /// `transit.kv_mount`.
+    /// `transit.kv_mount`. Reads every key.
     pub fn facts(&self, kv_mounts: &[String]) -> MemberFacts {
         let availability = self.root_key_availability();
         let state = self.raft().local().state();
@@ -30,7 +30,7 @@ impl ClusterAdmin {
         let essential = state
             .essential_keys()
             .filter(|(_, mark)| mark.ended_by.is_none());
-        let backed_up = self.backups().coverage.covered_keys();
+        let backed_up = self.backups().coverage.count_in(&state);
         let site = self.raft().local().settings().site.clone();
         // Only a node that belongs to a site can have rejoined after a takeover.
         let has_site = !site.is_empty();

@@ -27,6 +27,7 @@ mod test_samples;
 
 pub use admin::ClusterAdmin;
 pub use admin::status::{ClusterStatusView, Health};
+pub use backup::setting_digest;
 pub use error::KeyLocationMismatch;
 pub use external::coordinated_keystore::CoordinatedKeyStore;
 pub use external::shared_keystore::{NotShared, SharedKeyStore};
@@ -51,6 +52,7 @@ pub use secrets::{SecretError, SecretStore, SecretVersionChange};
 pub use snapshot::bucket::{list_snapshots, read_object, snapshot_marker};
 pub use snapshot::coverage::BackupCoverage;
 pub use snapshot::open::{OpenSnapshotError, read_snapshot};
+pub use snapshot::record::BackupRecord;
 pub use snapshot::restore::differences::compare_former_snapshot;
 pub use snapshot::restore::{MergeConflict, MergeReport, RestoreError, UploadError};
 pub use snapshot::save::{SaveSnapshotError, SnapshotStream, write_snapshot};

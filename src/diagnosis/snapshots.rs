@@ -1,20 +1,14 @@
 //! Findings about the snapshot files of a cluster.
 //!
-//! A member writes *scheduled* snapshots to a directory or bucket and verifies them, so they count
-//! as backups. A *downloaded* snapshot was sent to a client. The cluster can't tell whether the
-//! client has stored it, so it only makes the number of keys without a backup uncertain.
-//!
-//! Members report the number of keys in their snapshots differently, depending on their release:
-//!
-//! | release | `keys_with_backup`       | `keys_only_downloaded` |
-//! |---------|--------------------------|------------------------|
-//! | current | scheduled                | downloaded only        |
-//! | older   | scheduled and downloaded | `None`                 |
-//! | oldest  | `None`                   | `None`                 |
+//! A member writes *scheduled* snapshots to a directory or bucket and verifies them. They are a
+//! *backup* only in a bucket, or once a job holds a confirmed copy. A *downloaded* snapshot was
+//! sent to a client. The cluster can't tell whether the client has stored it, so it only makes the
+//! number of keys without a snapshot uncertain.
 
 use std::fmt;
 
 use keswick_base::text::duration::display_seconds;
+use keswick_wire::backup_job::BackupJobStatus;
 use keswick_wire::diagnosis::{FolderFacts, MemberFacts, ScheduledSnapshots};
 
 use crate::finding::Finding;
@@ -29,7 +23,7 @@ const GRACE_SECONDS: u64 = 15 * 60;
 /// to three objects, and a listing of the bucket is limited to 100,000 objects.
 const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
 
-/// How many of a cluster's keys would be lost with the disks of its members.
+/// How many of a cluster's keys are in no snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyBackup {
     /// Number of keys that the cluster stores.
@@ -39,6 +33,8 @@ pub struct KeyBackup {
     pub without_verified_backup: u64,
     /// Why some of those keys may still have a backup, or `None` if no such reason is known.
     uncertainty: Option<&'static str>,
+    /// Whether all scheduled snapshots are in a bucket, and so outlast the members' disks.
+    is_in_bucket: bool,
 }
 
 impl KeyBackup {
@@ -65,7 +61,9 @@ impl KeyBackup {
                 .or(is_any_unknown.then_some("a member does not report its snapshots"))
         };
 
+        let schedules = || members().filter_map(|facts| facts.snapshots.as_ref());
         Self {
+            is_in_bucket: schedules().next().is_some() && schedules().all(is_bucket),
             keys,
             without_verified_backup: keys.saturating_sub(verified),
             uncertainty,
@@ -78,6 +76,10 @@ impl KeyBackup {
             .is_none()
             .then_some(self.without_verified_backup)
     }
+}
+
+fn is_bucket(scheduled: &ScheduledSnapshots) -> bool {
+    scheduled.directory.starts_with("s3://")
 }
 
 /// Returns why a member may have a backup of more than `verified` keys, or `None` if it has none.
@@ -101,12 +103,17 @@ impl fmt::Display for KeyBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = self.keys;
         let missing = self.without_verified_backup;
+        let copy = if self.is_in_bucket {
+            "backup"
+        } else {
+            "snapshot"
+        };
         match self.uncertainty {
             _ if keys == 0 => f.write_str("the cluster stores no keys"),
-            None => write!(f, "keys without a backup: {missing} of {keys}"),
+            None => write!(f, "keys without a {copy}: {missing} of {keys}"),
             Some(reason) => write!(
                 f,
-                "keys without a backup: unknown (up to {missing} of {keys}), because {reason}"
+                "keys without a {copy}: unknown (up to {missing} of {keys}), because {reason}"
             ),
         }
     }
@@ -114,6 +121,13 @@ impl fmt::Display for KeyBackup {
 
 pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     let mut findings = Vec::from_iter(latest_snapshot(observations));
+    if let Some(job) = backup_job(observations).filter(|job| job.is_overdue) {
+        let action = "read 'journalctl -u kes-backup' on the backup machine. If you no longer run \
+                      the job, revoke its access";
+        let message = format!("the backup is overdue: {job}");
+        findings.push(Finding::new(Warning, "backup_overdue", message, action));
+    }
+
     for (name, facts) in observations.members() {
         let Some(scheduled) = &facts.snapshots else {
             continue;
@@ -181,6 +195,17 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     findings
 }
 
+/// Returns the state of the backup jobs at the member that has the most recent knowledge.
+fn backup_job(observations: &Observations<'_>) -> Option<BackupJobStatus> {
+    let reports = observations
+        .members()
+        .filter_map(|(_, facts)| facts.backup_job);
+    reports.min_by_key(|job| {
+        let age = job.unconfirmed_age.or(job.confirmed_age);
+        (age.unwrap_or(u64::MAX), !job.is_overdue)
+    })
+}
+
 /// Reports a bucket that approaches the limit of a listing, or else the *unverified* snapshots. A
 /// node marks an old snapshot as unverified, and never removes it, if it can't tell whether the
 /// snapshot has keys that the cluster has lost.
@@ -190,7 +215,7 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
     let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files to merge, and \
                   then move them elsewhere; see 'Scheduled snapshots' in operate/backup.md";
 
-    if directory.starts_with("s3://") && count >= MANY_SNAPSHOTS_IN_BUCKET {
+    if is_bucket(scheduled) && count >= MANY_SNAPSHOTS_IN_BUCKET {
         let message = format!(
             "'{directory}' has {count} snapshots, and will soon have too many objects to list"
         );
@@ -216,8 +241,8 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
     })
 }
 
-/// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded
-/// snapshot. Returns `None` if no reporting node has the data of a cluster.
+/// Reports the number of keys without a snapshot, and the age of the latest snapshot and of its
+/// copy. Returns `None` if no reporting node has the data of a cluster.
 fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
     // Pair the facts of each member with the time on its own clock, so that ages don't depend on
     // differences between clocks.
@@ -247,6 +272,10 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
     let download = youngest_age(|facts| facts.snapshot_downloaded)
         .map(|age| format!("; a snapshot was downloaded {age} ago, and its storage is unknown"));
 
+    // With a bucket, a job is optional.
+    let job = backup_job(observations)
+        .filter(|job| !backup.is_in_bucket || *job != BackupJobStatus::default());
+
     // One entry for each member that has a schedule.
     let are_overdue = members
         .filter_map(|(now, facts)| Some(is_overdue(facts.snapshots.as_ref()?, now)))
@@ -262,6 +291,17 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
             Warning,
             "scheduled snapshots are overdue; see 'KesSnapshotTooOld' in repair/alerts.md",
         )
+    } else if job == Some(BackupJobStatus::default()) {
+        (
+            Note,
+            "the snapshots would be lost with the members; see 'Set up the backup' in \
+             operate/backup.md",
+        )
+    } else if job.is_some_and(|job| job.unconfirmed_age.is_some()) {
+        (
+            Note,
+            "upgrade 'kes' on the backup machine, so that its job reports its copy",
+        )
     } else if backup.without_verified_backup > 0 {
         (
             Note,
@@ -276,7 +316,8 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
         )
     };
 
-    let message = format!("{backup}; {age}{}", download.unwrap_or_default());
+    let job = job.map(|job| format!("; {job}")).unwrap_or_default();
+    let message = format!("{backup}; {age}{job}{}", download.unwrap_or_default());
     Some(Finding::new(severity, "snapshot_age", message, action))
 }
 

@@ -18,6 +18,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_raft::RaftHandle;
+use keswick_state_machine::State;
 use keswick_storage::replace_file;
 use keswick_wire::audit_search::{MemberHistory, SeenMember};
 
@@ -50,6 +51,7 @@ pub(crate) async fn follow(cluster: Option<&RunningCluster>) -> Published<Member
         loop {
             if let Some(serving) = serving_nodes(&raft) {
                 update(&mut history, serving, Timestamp::now().seconds);
+                history.is_restored = raft.local().with_state(State::is_restored);
                 publisher.publish(history.clone());
             }
 
@@ -76,6 +78,7 @@ async fn load(path: &Path) -> MemberHistory {
     let empty_history = |was_lost| MemberHistory {
         since: Timestamp::now().seconds,
         was_lost,
+        is_restored: false,
         members: BTreeMap::new(),
     };
 

@@ -13,6 +13,7 @@ use keswick_crypto::at_rest::RootKeyId;
 use keswick_state_machine::Command;
 use keswick_storage::{LogId, Member, NodeId};
 use keswick_wire::backup::MemberSnapshots;
+use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 
 use crate::error::{ClusterError, ProposeError, SnapshotReadError};
@@ -84,6 +85,11 @@ impl ControlRpc for RaftHandle {
 
     fn list_snapshot_files(&self, newer_than: Option<i64>) -> RpcFuture<'_, MemberSnapshots> {
         Box::pin(self.list_own_files(newer_than))
+    }
+
+    fn merge_job_times(&self, times: BackupJobTimes) -> BackupJobTimes {
+        let source = self.members().snapshot_files.get();
+        source.map_or(times, |source| source.merge_job_times(times))
     }
 
     fn read_snapshot_file(

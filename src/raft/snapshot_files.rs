@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use keswick_base::clock::{BootClock, Clock as _};
 use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_wire::backup::MemberSnapshots;
+use keswick_wire::backup_job::BackupJobTimes;
 
 use crate::error::{ClusterError, SnapshotReadError};
 use crate::handle::RaftHandle;
@@ -42,7 +43,6 @@ impl RaftHandle {
         }
         Ok(ConfirmedState {
             state: applied.state.clone(),
-            index: applied.last_applied.map(|id| id.index),
             as_of,
         })
     }
@@ -66,6 +66,18 @@ impl RaftHandle {
 
         let (own, others) = tokio::join!(self.list_own_files(newer_than), join_all(others));
         [own].into_iter().chain(others).collect()
+    }
+
+    /// Sends `times` to the other members, and returns the times of those that respond.
+    pub async fn exchange_job_times(&self, times: BackupJobTimes) -> Vec<BackupJobTimes> {
+        let view = self.local().view();
+        let calls = view.other_members().map(|other| {
+            let node = NodeRef::new(other.id, &other.member);
+            self.members()
+                .dialer
+                .exchange_job_times(node, times, LIST_TIMEOUT)
+        });
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// Reads the chunk at `offset` of the file `name` of `member`. It is empty at the end of the

@@ -120,6 +120,8 @@ impl RaftHandle {
 
         ClusterStats {
             backups: None,
+            backup_age: None,
+            is_backup_overdue: false,
             role: view.role.as_str(),
             leader: view.leader.as_ref().map(|(_, leader)| leader.name.clone()),
             term: view.term,

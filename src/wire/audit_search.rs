@@ -128,6 +128,9 @@ pub struct MemberHistory {
     pub since: i64,
     /// Whether an earlier history was unreadable, so that members before `since` are unknown.
     pub was_lost: bool,
+    /// Whether the cluster has begun with a restore, so that other nodes have served before.
+    #[serde(default)]
+    pub is_restored: bool,
     /// The members by their IDs.
     pub members: BTreeMap<String, SeenMember>,
 }

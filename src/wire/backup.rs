@@ -10,6 +10,8 @@
 //! also records the IDs of the nodes. If a list of names becomes empty, those IDs show whether a
 //! restore has replaced the cluster, or an operator has emptied the list on purpose.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::diagnosis::SnapshotFile;
@@ -30,6 +32,8 @@ pub struct BackupListing {
     pub keys_elsewhere: bool,
     /// Names of the things that snapshots don't include, or `None` if there is a `problem`.
     pub names: Option<UnsavedNames>,
+    /// Digest of each setting that should be the same on all members.
+    pub settings: BTreeMap<String, String>,
     /// The files of each member. The node that responds comes first.
     pub members: Vec<MemberSnapshots>,
 }
@@ -62,9 +66,36 @@ pub struct MemberSnapshots {
     pub files: Vec<SnapshotFile>,
     /// How complete the member's newest file is. `None` if that is unknown, or without a quorum.
     pub confirmation: Option<SnapshotConfirmation>,
+    /// What the member has found in its present and recent files, oldest finding first.
+    pub contents: Vec<SnapshotContent>,
+    /// Size of the file system with the member's data directory, or 0 if it is unknown.
+    pub disk_bytes: u64,
+    /// Space that a job must leave free on that file system.
+    pub reserved_bytes: u64,
 }
 
-/// States that a file has every key, policy and identity that the cluster had at a recent time.
+impl MemberSnapshots {
+    /// Returns the digest of the content of the unmarked file `name`, if the member knows it.
+    pub fn digest_of(&self, name: &str) -> Option<&str> {
+        let content = self.contents.iter().find(|content| content.file == name);
+        content.map(|content| &*content.digest)
+    }
+}
+
+/// What a member has found in a snapshot file.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SnapshotContent {
+    /// Name of the file, without a mark.
+    pub file: String,
+    /// Digest of everything that a restore loads, and of the location of the keys.
+    pub digest: String,
+    /// Unix time of a later file that differs, and lacks only keys that were deleted on purpose.
+    pub superseded_at: Option<i64>,
+}
+
+/// States that a restore of a file yields what the cluster had at a recent time.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]

@@ -341,6 +341,8 @@ pub struct MemberFacts {
     /// Unix time of the last download of a snapshot from this node since it started, if any. The
     /// client may have failed to store the file.
     pub snapshot_downloaded: Option<i64>,
+    /// State of the backup jobs. `None` if the node runs a release that doesn't know it.
+    pub backup_job: Option<crate::backup_job::BackupJobStatus>,
     /// Number of `keys` whose versions are all in the node's latest scheduled snapshot. `None` if
     /// the node runs a release that doesn't count them.
     pub keys_with_backup: Option<u64>,

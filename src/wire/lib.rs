@@ -10,6 +10,7 @@ pub mod audit_search;
 pub mod aws_kms;
 pub mod aws_secrets;
 pub mod backup;
+pub mod backup_job;
 pub mod cluster;
 pub mod diagnosis;
 pub mod error;

@@ -70,7 +70,7 @@ pub const LOG_SEARCH: &str = "/v1/log/search";
 pub const CLUSTER_ADMIN_ADD: &str = "/v1/cluster/admin/add/";
 /// The query has `member` and `name`.
 pub const CLUSTER_BACKUP_FETCH: &str = "/v1/cluster/backup/fetch";
-/// The query may have `newer_than`.
+/// The query may have `newer_than` and `holds`.
 pub const CLUSTER_BACKUP_LIST: &str = "/v1/cluster/backup/list";
 pub const CLUSTER_BOOTSTRAP: &str = "/v1/cluster/bootstrap";
 pub const CLUSTER_DEMOTE: &str = "/v1/cluster/demote/";

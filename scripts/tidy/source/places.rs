@@ -115,6 +115,7 @@ pub(super) const THREAD_EXCEPTIONS: &[&str] = &[
     "storage/executor.rs",
     // The simulation has no snapshot files and no migrations.
     "cluster/snapshot/coverage.rs",
+    "cluster/snapshot/record.rs",
     "cluster/snapshot/save.rs",
     "cluster/snapshot/restore.rs",
     "cluster/migration/",

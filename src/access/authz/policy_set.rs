@@ -230,6 +230,15 @@ impl PolicySet {
             })
     }
 
+    /// Returns whether the policy of an identity allows `path`. Admins don't count.
+    pub fn is_allowed_to_any_client(&self, path: &str) -> bool {
+        let mut configured = self.configured.assigned.values();
+        let mut replicated = (self.replicated.assignments())
+            .filter_map(|(_, assigned)| self.replicated_policy(&assigned.policy));
+        configured.any(|assigned| assigned.policy.allows(path))
+            || replicated.any(|definition| definition.policy.allows(path))
+    }
+
     /// Describes each policy that a login role names, but that this set lacks.
     pub fn missing_login_policies(&self) -> impl Iterator<Item = String> {
         self.login_roles()

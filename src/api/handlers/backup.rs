@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use keswick_cluster::setting_digest;
 use keswick_wire::cluster::SNAPSHOT_CONTENT_TYPE;
 use keswick_wire::go_json::to_go_json;
 use tokio::sync::Semaphore;
@@ -22,13 +23,25 @@ static DOWNLOADS: Semaphore = Semaphore::const_new(8);
 /// Maximum length of the name of a member or a file.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Lists the scheduled snapshots of all members.
+/// Lists the scheduled snapshots of all members, and records which copy the job holds.
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let newer_than = parameter(request.head.query, "newer_than")
         .map(|text| text.parse().map_err(|_| invalid("newer_than")))
         .transpose()?;
 
-    let listing = cluster(api)?.backup_listing(newer_than).await;
+    let cluster = cluster(api)?;
+    let mut listing = cluster.backup_listing(newer_than).await;
+    let config = api.config.load();
+    let settings = config.shared.iter();
+    listing.settings = settings
+        .map(|(name, value)| (name.clone(), setting_digest(value)))
+        .collect();
+
+    let is_admin = api
+        .authorizer
+        .policies()
+        .is_any_admin(request.common.identity());
+    cluster.record_backup_job(&listing, parameter(request.head.query, "holds"), is_admin);
     Ok(Reply::json(to_go_json(&listing)))
 }
 

@@ -37,8 +37,13 @@ pub(crate) async fn status(api: &Api) -> Result<Reply, ApiError> {
         return Err(ApiError::NotReady(Phase::DiskHung));
     }
 
-    let overview = cluster(api)?.overview().await;
-    Ok(Reply::json(to_go_json(&to_wire(&overview))))
+    let cluster = cluster(api)?;
+    let overview = cluster.overview().await;
+    let status = ClusterStatus {
+        backup_job: Some(crate::store_view::backup_job(api, cluster)),
+        ..to_wire(&overview)
+    };
+    Ok(Reply::json(to_go_json(&status)))
 }
 
 /// Query parameter that allows rotating back to a previously used root key.
@@ -354,6 +359,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
             .cluster_id
             .map(|id| id.to_string())
             .unwrap_or_default(),
+        backup_job: None,
         node: overview.node.clone(),
         leader: view
             .leader

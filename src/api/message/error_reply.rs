@@ -359,6 +359,7 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
         RestoreError::Unknown => 404,
         RestoreError::NotEmpty(_)
         | RestoreError::KeysElsewhere(_)
+        | RestoreError::TooLittleMemory { .. }
         | RestoreError::NoKeysHere
         | RestoreError::RootKeyMissing { .. }
         | RestoreError::Objection(_)

@@ -1,98 +1,41 @@
-//! Tracks which of the cluster's keys have a backup.
+//! Compares the cluster's state with this node's latest snapshot files.
 //!
-//! A node knows two snapshot files: the latest that its schedule has written, and the latest that a
-//! client has downloaded. It keeps a *fingerprint* (a hash) of each key in those files, and counts
-//! the cluster's keys that match one. It also notices if the policies and identities (the *access
-//! rights*) differ from those in the scheduled file.
+//! A node knows two files: the latest that its schedule has written, and the latest that a client
+//! has downloaded. The [`RestoredDigest`] says whether the scheduled file is current. To count the
+//! keys that are saved, the node also keeps a *fingerprint* (a hash) of each key in those files.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::Arc;
-use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_raft::RaftHandle;
-use keswick_state_machine::{State, VersionRecord, VersionStage};
-use tokio::sync::Notify;
-use tokio::time::Instant;
+use keswick_state_machine::{RestoredDigest, RestoredRevision, State, VersionRecord, VersionStage};
 
-/// Shortest pause between two counts, unless there is a new file.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+use super::record::BackupRecord;
 
-/// Longest pause between two counts.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// Ratio of the pause after a count to the duration of the count. It keeps the cost low in a large
-/// cluster.
-const PAUSE_PER_WORK: u32 = 100;
-
-/// The keys and the access rights in a snapshot file.
+/// The sorted fingerprints of the keys in a snapshot file.
 #[derive(Default)]
-pub(crate) struct SavedKeys {
-    /// Sorted fingerprints of the keys.
-    keys: Vec<u64>,
-    /// Fingerprint of all policies and identities, or `None` without a file.
-    access: Option<u64>,
-}
+pub(crate) struct SavedKeys(Vec<u64>);
 
 impl SavedKeys {
     /// Collects the keys of `state`. Reads every key, so call it on a thread that may block.
     pub(crate) fn of(state: &State) -> Self {
         let mut keys = fingerprints(state).collect::<Vec<_>>();
         keys.sort_unstable();
-        Self {
-            keys,
-            access: Some(access_fingerprint(state)),
-        }
+        Self(keys)
     }
 
-    /// Combines the `parts` of a file that was read in several passes. Each part has some of the
-    /// keys, but all policies and identities, so any part's `access` will do.
+    /// Combines the `parts` of a file that was read in several passes.
     pub(crate) fn union(parts: impl Iterator<Item = Self>) -> Self {
-        let mut merged = Self::default();
-        for part in parts {
-            merged.keys.extend(part.keys);
-            merged.access = part.access;
-        }
-
-        merged.keys.sort_unstable();
-        merged.keys.shrink_to_fit();
-        merged
+        let mut keys = parts.flat_map(|part| part.0).collect::<Vec<_>>();
+        keys.sort_unstable();
+        keys.shrink_to_fit();
+        Self(keys)
     }
 
     fn contains(&self, fingerprint: u64) -> bool {
-        self.keys.binary_search(&fingerprint).is_ok()
+        self.0.binary_search(&fingerprint).is_ok()
     }
-
-    fn has_keys_of(&self, state: &State) -> bool {
-        // Skip the keys that no snapshot would contain: during a migration into the cluster, its
-        // keys are only a copy of the external keystore.
-        fingerprints(&state.for_snapshot()).all(|key| self.contains(key))
-    }
-
-    fn has_access_of(&self, state: &State) -> bool {
-        self.access == Some(access_fingerprint(state))
-    }
-
-    /// Returns whether the file has every key of `state`, and exactly its policies and identities.
-    /// Returns `false` if the comparison task fails.
-    pub(crate) async fn covers(self: Arc<Self>, state: State) -> bool {
-        let compare = move || self.has_access_of(&state) && self.has_keys_of(&state);
-        task::spawn_blocking(compare).await.unwrap_or(false)
-    }
-}
-
-/// Returns a hash of who may do what. Writing a policy again with the same rules doesn't change it.
-fn access_fingerprint(state: &State) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    for (name, policy) in state.policies() {
-        (name, &policy.allow, &policy.deny, policy.grants_secrets()).hash(&mut hasher);
-    }
-    for (identity, assignment) in state.identities() {
-        (identity, &assignment.policy).hash(&mut hasher);
-    }
-    hasher.finish()
 }
 
 /// Returns a hash for each key. The hash covers the key's ID, all of its key material, and which
@@ -142,14 +85,15 @@ pub(crate) struct CoveredKeys {
     pub(crate) only_downloaded: u64,
 }
 
-/// The keys in this node's latest snapshot files, and how many of them are current. Clones share
-/// their state.
+/// The content of this node's latest snapshot files. Clones share their state.
 #[derive(Clone)]
 pub struct BackupCoverage {
     scheduled: Published<SavedKeys>,
     downloaded: Published<SavedKeys>,
-    count: Published<CoveredKeys>,
-    file_changed: Arc<Notify>,
+    /// The last result of [`Self::digest_of`].
+    last_digest: Published<Option<(RestoredRevision, RestoredDigest)>>,
+    /// What the node knows about older files, and about backup jobs.
+    pub record: BackupRecord,
 }
 
 impl Default for BackupCoverage {
@@ -157,8 +101,8 @@ impl Default for BackupCoverage {
         Self {
             scheduled: Published::new(SavedKeys::default()),
             downloaded: Published::new(SavedKeys::default()),
-            count: Published::new(CoveredKeys::default()),
-            file_changed: Arc::default(),
+            last_digest: Published::new(None),
+            record: BackupRecord::default(),
         }
     }
 }
@@ -167,80 +111,47 @@ impl BackupCoverage {
     /// Records the keys of the latest file in the directory of the scheduled snapshots.
     pub(crate) fn set_scheduled(&self, keys: SavedKeys) {
         self.scheduled.publish(keys);
-        self.file_changed.notify_one();
-    }
-
-    /// Returns the keys of the latest file in the directory of the scheduled snapshots.
-    pub(crate) fn scheduled(&self) -> Arc<SavedKeys> {
-        self.scheduled.load_full()
     }
 
     /// Records the keys of a file that a client has downloaded completely.
     pub(crate) fn set_downloaded(&self, keys: SavedKeys) {
         self.downloaded.publish(keys);
-        self.file_changed.notify_one();
     }
 
-    /// Returns the result of the last count. A key that was created after the count is never
-    /// included.
-    pub(crate) fn covered_keys(&self) -> CoveredKeys {
-        **self.count.load()
+    /// Returns the digest of `state`, or `None` if the task fails. Reads the state only after a
+    /// change of what a restore loads.
+    pub(crate) async fn digest_of(&self, state: &State) -> Option<RestoredDigest> {
+        let revision = state.restored_revision();
+        if let Some((last_revision, digest)) = &*self.last_digest.load_full()
+            && *last_revision == revision
+        {
+            return Some(*digest);
+        }
+
+        let state = state.clone();
+        let digest = task::spawn_blocking(move || state.restored_digest())
+            .await
+            .ok()?;
+        self.last_digest.publish(Some((revision, digest)));
+        Some(digest)
     }
 
     /// Returns whether `state` has a key or version that this node's latest scheduled file lacks.
+    /// Assumes so if the task fails.
     pub(crate) async fn has_unsaved_keys(&self, state: &State) -> bool {
-        if self.covered_keys().verified >= state.counts().keys as u64 {
-            return false;
-        }
-
-        // A lower count proves nothing, because it may be older than the file. So compare the keys
-        // themselves. If that task fails, assume that a key is unsaved.
         let saved = self.scheduled.load_full();
         let state = state.clone();
-        let search = move || !saved.has_keys_of(&state);
+        // Skip the keys that no snapshot would contain, during a migration into the cluster.
+        let search = move || fingerprints(&state.for_snapshot()).any(|key| !saved.contains(key));
         task::spawn_blocking(search).await.unwrap_or(true)
     }
 
-    /// Returns whether the policies or identities of `state` differ in any way from those in this
-    /// node's latest scheduled file.
-    pub(crate) async fn has_unsaved_access(&self, state: &State) -> bool {
-        let saved = self.scheduled.load_full();
-        let state = state.clone();
-        let compare = move || !saved.has_access_of(&state);
-        task::spawn_blocking(compare).await.unwrap_or(true)
-    }
-
-    /// Counts again whenever the state of `raft` or a file has changed. Never returns.
-    pub async fn run(self, raft: RaftHandle) {
-        let mut counted_index = None;
-        let mut pause = PAUSE_MIN;
-        loop {
-            let has_new_file = tokio::time::timeout(pause, self.file_changed.notified())
-                .await
-                .is_ok();
-            let index = Some(raft.local().view().applied_index);
-            if !has_new_file && counted_index == index {
-                continue;
-            }
-
-            let coverage = self.clone();
-            let state = raft.local().state();
-            let started_at = Instant::now();
-            if let Ok(count) = task::spawn_blocking(move || coverage.count_in(&state)).await {
-                self.count.publish(count);
-            }
-
-            counted_index = index;
-            pause = (started_at.elapsed() * PAUSE_PER_WORK).clamp(PAUSE_MIN, PAUSE_MAX);
-        }
-    }
-
     /// Counts the keys of `state` that one of the files has with all versions. Reads every key.
-    fn count_in(&self, state: &State) -> CoveredKeys {
+    pub(crate) fn count_in(&self, state: &State) -> CoveredKeys {
         let scheduled = self.scheduled.load_full();
         let downloaded = self.downloaded.load_full();
         let mut count = CoveredKeys::default();
-        if scheduled.keys.is_empty() && downloaded.keys.is_empty() {
+        if scheduled.0.is_empty() && downloaded.0.is_empty() {
             return count;
         }
 

@@ -3,6 +3,7 @@
 pub(crate) mod bucket;
 pub(crate) mod coverage;
 pub(crate) mod open;
+pub(crate) mod record;
 pub(crate) mod restore;
 pub(crate) mod save;
 pub(crate) mod schedule;

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_base::limits::FORWARD_RETRY_PAUSE;
+use keswick_base::memory::needed_bytes;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_raft::{
@@ -72,6 +73,19 @@ pub enum RestoreError {
          restore the snapshot into a cluster without `keystore` in its configuration"
     )]
     KeysElsewhere(usize),
+    /// A member would be killed during the restore, or at its next start.
+    #[error(
+        "a node needs {needed_mib} MiB of memory for this snapshot, but '{member}' may use \
+         {limit_mib} MiB; give the nodes more memory, and try again"
+    )]
+    TooLittleMemory {
+        /// Name of the member with the smallest limit.
+        member: String,
+        /// Its limit.
+        limit_mib: u64,
+        /// Memory that the restored state needs.
+        needed_mib: u64,
+    },
     /// A merge is impossible, because the cluster keeps its keys in an external keystore.
     #[error(
         "this cluster stores its keys in an external keystore; use 'kes migrate' to copy keys there"
@@ -210,6 +224,22 @@ impl RestoreCoordinator {
         .await
     }
 
+    /// Checks that every member has the memory for `state`.
+    fn check_memory(&self, state: &State) -> Result<(), RestoreError> {
+        let needed = needed_bytes(state.peak_memory_bytes());
+        match self.raft.members().smallest_memory_limit() {
+            // A full cluster exceeds its limit slightly, and must fit onto equal hosts.
+            Some(limit) if needed > limit.bytes.saturating_add(limit.bytes / 16) => {
+                Err(RestoreError::TooLittleMemory {
+                    member: limit.member,
+                    limit_mib: limit.bytes >> 20,
+                    needed_mib: needed.div_ceil(1 << 20),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Restores the uploaded snapshot file, and returns how many keys, policies and other records
     /// it contained.
     ///
@@ -240,6 +270,7 @@ impl RestoreCoordinator {
         }
         self.raft.recovery().check_objections().await?;
         self.check_root_keys(backup.state()).await?;
+        self.check_memory(backup.state())?;
 
         tracing::info!(
             keys = counts.keys,

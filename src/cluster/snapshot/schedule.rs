@@ -6,9 +6,9 @@
 //! that fails to write leaves its turn to the others for a while. Nothing is replicated: after a
 //! restart, the names of the files are all that a node needs.
 //!
-//! Between two regular files, the member with the newest one saves new keys and changes of access
-//! in an *early* file. Early files count neither for the interval nor for `keep`, and members don't
-//! announce them.
+//! Between two regular files, the member with the newest one saves each change of what a restore
+//! loads in an *early* file. Early files count neither for the interval nor for `keep`, and members
+//! don't announce them.
 //!
 //! The scheduler reads its newest file, the *covered file*, to learn which keys have a backup. It
 //! also looks for files of a *predecessor*: an earlier cluster whose keys this cluster lacks.
@@ -36,7 +36,7 @@ use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::{ClusterId, RootKeyId};
 use keswick_keystore::bucket::Bucket;
 use keswick_raft::{RaftHandle, SnapshotStatus};
-use keswick_state_machine::State;
+use keswick_state_machine::{RestoredDigest, State};
 use keswick_storage::NodeId;
 use keswick_wire::diagnosis::{BucketEncryption, ScheduledSnapshots, SnapshotFile};
 use tokio::runtime::Handle;
@@ -48,6 +48,7 @@ use self::failures::Failure;
 use self::node::SnapshotNode;
 pub use self::offer::OfferedSnapshots;
 use self::operations::FileOperations;
+pub(crate) use self::pause::job_silence_max;
 #[cfg(debug_assertions)]
 pub use self::pause::override_early_pause_for_tests;
 use self::predecessor::PredecessorSearch;
@@ -106,6 +107,8 @@ struct PlannedFile {
 struct CoveredFile {
     /// Path and size of the file, or `None` if no file has been read.
     path_and_size: Option<(String, u64)>,
+    /// Digest of the file, or `None` if no file has been read.
+    digest: Option<RestoredDigest>,
     /// Whether this node could not restore the file.
     is_unusable: bool,
     /// The cluster's only root key when the file was read, or `None` during a rotation.
@@ -166,8 +169,6 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     /// listed with that time, because in a shared directory one wrong clock would otherwise make
     /// old files look new.
     clock_correction: i64,
-    /// Time that this node took to write and verify its last file.
-    write_duration: Duration,
     /// Result of the last search for a predecessor, or `None` if a search is due.
     predecessor: Option<PredecessorSearch>,
     /// When the removal of older files has last failed to free enough space.
@@ -191,8 +192,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             seals,
             data,
             overview,
+            offered: OfferedSnapshots::new(coverage.clone()),
             coverage,
-            offered: OfferedSnapshots::default(),
             last_written: None,
             covered_file: CoveredFile::default(),
             listing: None,
@@ -204,7 +205,6 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             unlisted_file: None,
             cleanup_failure: None,
             clock_correction: 0,
-            write_duration: Duration::ZERO,
             predecessor: None,
             shortage_seen_at: None,
             operations: FileOperations::default(),
@@ -318,6 +318,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             storage: self.storage(&schedule.destination),
             cluster,
             retain_count: schedule.keep,
+            record: self.coverage.record.clone(),
         };
         self.operations
             .set_destination(snapshots.storage.to_string());
@@ -447,7 +448,6 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let snapshots = snapshots.clone();
         let seals = Arc::clone(&self.seals);
         let now = self.node.now() + self.clock_correction;
-        let started_at = Instant::now();
 
         let result = self
             .run_file_operation(FILE_OPERATION_TIMEOUT, move || {
@@ -458,7 +458,6 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         // oldest files afterwards.
         if let Some(cleanup_failure) = result {
             self.cleanup_failure = cleanup_failure;
-            self.write_duration = started_at.elapsed();
             self.last_written = Some(WrittenFile { time: now, as_of });
         }
     }

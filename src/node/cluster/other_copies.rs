@@ -33,6 +33,7 @@ pub(super) async fn watch(
             // key.
             if raft.local().with_state(State::may_have_deleted_keys)
                 && let Some(snapshots) = &**scheduled.load()
+                && (!snapshots.files.is_empty() || snapshots.files_are_unknown)
             {
                 copies.paths.push(snapshots.directory.clone());
             }

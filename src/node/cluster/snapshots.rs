@@ -1,6 +1,6 @@
-//! Runs a node's background work on snapshots in one task: writes the scheduled snapshots, counts
-//! the keys in them, compares former data with the cluster, and lists other copies of keys on the
-//! disk.
+//! Runs a node's background work on snapshots in one task: writes the scheduled snapshots, keeps
+//! the record of backups, compares former data with the cluster, and lists other copies of keys on
+//! the disk.
 //!
 //! *Former data* is what this node held before it rejoined the cluster after the loss of its site.
 
@@ -81,18 +81,19 @@ impl SnapshotTask {
         let scheduler = SnapshotScheduler::new(
             raft.clone(),
             seals,
-            data,
+            data.clone(),
             overview.clone(),
             coverage.clone(),
         );
         // Let backup jobs fetch this node's snapshot files.
         raft.members().set_snapshot_files(scheduler.offered());
         let write_snapshots = scheduler.run(schedule.clone());
-        let count_keys = coverage.clone().run(raft);
-        let task = task::spawn(async {
+        let record = coverage.record.clone();
+        let task = task::spawn(async move {
+            record.load(&data).await;
             tokio::join!(
                 write_snapshots,
-                count_keys,
+                record.run(&raft, &data),
                 compare_former_data,
                 list_other_copies
             );

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use keswick_state_machine::State;
 use keswick_storage::NodeId;
 use keswick_wire::backup::MemberSnapshots;
+use keswick_wire::backup_job::BackupJobTimes;
 
 use crate::error::SnapshotReadError;
 use crate::members::Members;
@@ -37,8 +38,6 @@ impl SnapshotStatus {
 pub struct ConfirmedState {
     /// The state after a read barrier.
     pub state: State,
-    /// Index of the last log entry in `state`.
-    pub index: Option<u64>,
     /// Time on the `BootClock` before the read barrier.
     pub as_of: Duration,
 }
@@ -52,6 +51,9 @@ pub trait SnapshotFileSource: Send + Sync {
         confirmed: Option<ConfirmedState>,
         newer_than: Option<i64>,
     ) -> BoxFuture<'_, MemberSnapshots>;
+
+    /// Adds what another member knows about backup jobs, and returns what this node then knows.
+    fn merge_job_times(&self, times: BackupJobTimes) -> BackupJobTimes;
 
     /// Reads the chunk at `offset` of the listed file `name`. It is empty at the end of the file.
     fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>>;

@@ -28,6 +28,7 @@ use keswick_storage::{
     proposals_of,
 };
 use keswick_wire::backup::MemberSnapshots;
+use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -71,6 +72,9 @@ pub(crate) trait ControlRpc: Send + Sync + 'static {
     /// Lists the snapshot files (backups) that this node writes on a schedule. `newer_than` is a
     /// Unix time, and requests a file whose name has a later time.
     fn list_snapshot_files(&self, newer_than: Option<i64>) -> RpcFuture<'_, MemberSnapshots>;
+
+    /// Adds what another member knows about backup jobs, and returns what this node then knows.
+    fn merge_job_times(&self, times: BackupJobTimes) -> BackupJobTimes;
     /// Reads the chunk at `offset` of the listed file `name`.
     fn read_snapshot_file(
         &self,

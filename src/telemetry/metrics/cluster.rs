@@ -46,6 +46,10 @@ pub struct ClusterStats {
     pub keys: u64,
     /// Statistics of the scheduled snapshots, or `None` if this node has no schedule.
     pub backups: Option<SnapshotStats>,
+    /// Seconds since a backup job last held a confirmed copy, or `None` if none ever has.
+    pub backup_age: Option<u64>,
+    /// Whether an expected backup job has fallen silent.
+    pub is_backup_overdue: bool,
     /// Whether the cluster stores the keys itself, and uses no external keystore.
     pub stores_keys: bool,
     /// Memory that each member needs for a start or a snapshot.
@@ -136,6 +140,16 @@ impl ClusterStats {
         if let Some(backups) = self.backups {
             backups.add_to(families);
         }
+        families.gauge(
+            "kes_cluster_backup_age_seconds",
+            "Seconds since a backup job last held a confirmed copy, -1 if none ever has.",
+            self.backup_age.map_or(-1.0, |age| age as f64),
+        );
+        families.gauge(
+            "kes_cluster_backup_overdue",
+            "1 if an expected backup job has held no confirmed copy for ten minutes, otherwise 0.",
+            f64::from(u8::from(self.is_backup_overdue)),
+        );
     }
 
     fn add_role_metrics(&self, families: &mut MetricFamilyBuilder) {

@@ -50,6 +50,8 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
             interval: 3600,
             is_failing: false,
         }),
+        backup_age: Some(30),
+        is_backup_overdue: false,
         role: "leader",
         leader: Some("node1".to_owned()),
         term: 3,

@@ -29,6 +29,9 @@ pub struct ClusterStatus {
     pub node: String,
     /// Name of the leader; empty if there is none.
     pub leader: String,
+    /// State of the backup jobs. Absent if the node runs a release that doesn't know it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_job: Option<crate::backup_job::BackupJobStatus>,
     /// Current Raft term.
     pub term: u64,
     /// Health of the cluster.

@@ -2,7 +2,7 @@
 //! newest one is.
 //!
 //! A backup job lists the files of each member, and copies one in chunks. A file is *complete* if
-//! it has all keys, policies and identities of a state that a quorum has confirmed. Its *lag* is
+//! it has the [`RestoredDigest`] of a state that a quorum has confirmed. Its *lag* is
 //! the time since it was last known to be complete.
 
 use std::fs::File;
@@ -19,14 +19,16 @@ use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_keystore::bucket::Bucket;
 use keswick_raft::{ConfirmedState, SnapshotFileSource, SnapshotReadError};
-use keswick_wire::backup::{MemberSnapshots, SnapshotConfirmation};
+use keswick_state_machine::RestoredDigest;
+use keswick_wire::backup::{MemberSnapshots, SnapshotConfirmation, SnapshotContent};
+use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{SnapshotFile, SnapshotState};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::SnapshotDestination;
-use crate::snapshot::coverage::SavedKeys;
+use crate::snapshot::coverage::BackupCoverage;
 
 /// Maximum size of a chunk. It shares the connection between two nodes with forwarded changes.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
@@ -57,76 +59,41 @@ pub(super) struct Offer {
     pub(super) error: Option<String>,
     /// How long a change may be missing from the newest file.
     pub(super) lag_max: Duration,
+    /// What the node has found in its present and recent files.
+    pub(super) contents: Vec<SnapshotContent>,
 }
 
 /// The newest file of this node, and what is known about its completeness.
 pub(super) struct NewestFile {
     file: SnapshotFile,
-    content: Arc<SavedKeys>,
-    completeness: Mutex<Completeness>,
-}
-
-#[derive(Clone, Copy)]
-struct Completeness {
+    digest: RestoredDigest,
     /// Latest time on the [`BootClock`] at which the file was complete, if one is known.
-    as_of: Option<Duration>,
-    /// The last comparison, which is reused while the state doesn't change.
-    last_comparison: Option<Comparison>,
-}
-
-/// The result of comparing a file with the cluster's state.
-#[derive(Clone, Copy)]
-struct Comparison {
-    /// Log index of the state.
-    index: Option<u64>,
-    is_complete: bool,
+    complete_as_of: Mutex<Option<Duration>>,
 }
 
 impl NewestFile {
-    /// Describes `file`, whose keys and access rights are `content`. If this node has written the
-    /// file, `as_of` is the time on the [`BootClock`] at which it was complete.
-    pub(super) fn new(
-        file: SnapshotFile,
-        content: Arc<SavedKeys>,
-        as_of: Option<Duration>,
-    ) -> Self {
-        let completeness = Completeness {
-            as_of,
-            last_comparison: None,
-        };
+    /// Describes `file`. If this node has written it, `as_of` is the time on the [`BootClock`] at
+    /// which it was complete.
+    pub(super) fn new(file: SnapshotFile, digest: RestoredDigest, as_of: Option<Duration>) -> Self {
         Self {
             file,
-            content,
-            completeness: Mutex::new(completeness),
+            digest,
+            complete_as_of: Mutex::new(as_of),
         }
     }
 
-    /// Compares the file with the `confirmed` state, and remembers the result. Returns the time
-    /// since the file was last complete, which is zero if it still is, or `None` if that is
-    /// unknown.
-    async fn lag(&self, confirmed: ConfirmedState) -> Option<Duration> {
-        let last_comparison = lock(&self.completeness).last_comparison;
-        let is_complete = match last_comparison {
-            Some(last) if last.index == confirmed.index => last.is_complete,
-            _ => Arc::clone(&self.content).covers(confirmed.state).await,
-        };
+    /// Compares the file with the `confirmed` state. Returns the time since the file was last
+    /// complete, which is zero if it still is, or `None` if that is unknown.
+    async fn lag(&self, confirmed: ConfirmedState, coverage: &BackupCoverage) -> Option<Duration> {
+        let is_complete = coverage.digest_of(&confirmed.state).await == Some(self.digest);
 
-        let mut completeness = lock(&self.completeness);
-        completeness.last_comparison = Some(Comparison {
-            index: confirmed.index,
-            is_complete,
-        });
+        let mut as_of = lock(&self.complete_as_of);
         if is_complete {
             // A concurrent call may have recorded a later time.
-            if completeness
-                .as_of
-                .is_none_or(|as_of| as_of < confirmed.as_of)
-            {
-                completeness.as_of = Some(confirmed.as_of);
-            }
+            *as_of = (*as_of).max(Some(confirmed.as_of));
             return Some(Duration::ZERO);
         }
-        Some(BootClock.elapsed().saturating_sub(completeness.as_of?))
+        Some(BootClock.elapsed().saturating_sub((*as_of)?))
     }
 }
 
@@ -139,6 +106,7 @@ enum Availability {
 /// The files that this node offers. Clones share their state.
 #[derive(Clone)]
 pub struct OfferedSnapshots {
+    coverage: BackupCoverage,
     availability: Published<Availability>,
     /// Set if a backup job has requested a file that was written later than this Unix time. A job
     /// does so if no member could confirm that the job's own newest file is complete.
@@ -149,18 +117,17 @@ pub struct OfferedSnapshots {
     open: Arc<Mutex<Option<OpenFile>>>,
 }
 
-impl Default for OfferedSnapshots {
-    fn default() -> Self {
+impl OfferedSnapshots {
+    pub(super) fn new(coverage: BackupCoverage) -> Self {
         Self {
+            coverage,
             availability: Published::new(Availability::NotListedYet),
             requested_after: Published::new(None),
             reads: Arc::new(Semaphore::new(READS_MAX)),
             open: Arc::default(),
         }
     }
-}
 
-impl OfferedSnapshots {
     /// Replaces the offered files. Files that were never read back and verified are left out.
     pub(super) fn publish(&self, mut offer: Offer) {
         offer
@@ -172,7 +139,7 @@ impl OfferedSnapshots {
         if let Availability::Listed(former) = &**self.availability.load()
             && let (Some(former), Some(newest)) = (&former.newest, &mut offer.newest)
             && former.file == newest.file
-            && Arc::ptr_eq(&former.content, &newest.content)
+            && former.digest == newest.digest
         {
             *newest = Arc::clone(former);
         }
@@ -203,7 +170,12 @@ impl OfferedSnapshots {
     /// Lists the offered files for a backup job. With a `confirmed` state, the listing also gives
     /// the lag of the newest file, rounded up to seconds, if that lag is known.
     async fn listing(&self, confirmed: Option<ConfirmedState>) -> MemberSnapshots {
-        let mut listing = MemberSnapshots::default();
+        let (disk_bytes, reserved_bytes) = self.coverage.record.disk();
+        let mut listing = MemberSnapshots {
+            disk_bytes,
+            reserved_bytes,
+            ..MemberSnapshots::default()
+        };
         let availability = self.availability.load_full();
         let offer = match &*availability {
             Availability::Listed(offer) => offer,
@@ -218,10 +190,11 @@ impl OfferedSnapshots {
         };
 
         listing.files.clone_from(&offer.files);
+        listing.contents.clone_from(&offer.contents);
         listing.error = offer.error.clone().unwrap_or_default();
         if let (Some(newest), Some(confirmed)) = (&offer.newest, confirmed)
             && confirmed.state.cluster_id() == Some(offer.cluster)
-            && let Some(lag) = newest.lag(confirmed).await
+            && let Some(lag) = newest.lag(confirmed, &self.coverage).await
         {
             listing.confirmation = Some(SnapshotConfirmation {
                 file: newest.file.name.clone(),
@@ -310,6 +283,10 @@ impl SnapshotFileSource for OfferedSnapshots {
             self.requested_after.publish(newer_than);
         }
         Box::pin(self.listing(confirmed))
+    }
+
+    fn merge_job_times(&self, times: BackupJobTimes) -> BackupJobTimes {
+        self.coverage.record.merge_job_times(times)
     }
 
     fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>> {

@@ -1,18 +1,19 @@
 //! Computes the minimum interval before an early snapshot file.
 //!
-//! An early file is written between two regular files, to save new keys or changes of access. The
-//! interval, called the pause, limits the cost of these files. It grows with the time that the
-//! previous file took to write.
+//! An early file is written between two regular files, to save a change. The interval, called the
+//! pause, limits the cost of these files. It grows with the size of the state.
 
 #[cfg(debug_assertions)]
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use keswick_state_machine::State;
+
 /// Shortest time between a file and the next early file.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 
-/// Ratio of the pause to the time that the previous file took.
-const PAUSE_PER_WORK: u32 = 20;
+/// Size of the state that causes one second of pause.
+const BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// Replaces [`PAUSE_MIN`] in tests.
 #[cfg(debug_assertions)]
@@ -38,13 +39,22 @@ pub(super) fn check_interval_max() -> Duration {
     shortest() / 6
 }
 
-/// Returns the pause after a file that took the time `work` to write and verify.
-pub(super) fn after(work: Duration) -> Duration {
-    shortest().max(work * PAUSE_PER_WORK)
+/// Returns the pause after a file of `state`.
+pub(super) fn after(state: &State) -> Duration {
+    shortest().max(for_size(state))
 }
 
 /// Returns how long a change may be missing from the newest file: the pause, and the time to
 /// notice the change and to write and read the next file.
-pub(super) fn lag_max(work: Duration) -> Duration {
-    after(work) + (2 * shortest()).max(4 * work)
+pub(super) fn lag_max(state: &State) -> Duration {
+    3 * shortest() + for_size(state)
+}
+
+/// Returns the time without a confirmed copy after which a backup job is overdue.
+pub(crate) fn job_silence_max() -> Duration {
+    10 * shortest()
+}
+
+fn for_size(state: &State) -> Duration {
+    Duration::from_secs(state.stored_size().bytes / BYTES_PER_SECOND)
 }

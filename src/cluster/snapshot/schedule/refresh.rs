@@ -238,17 +238,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         files: &[SnapshotFile],
         newest: Option<SnapshotFile>,
     ) {
-        let newest = newest.map(|file| {
+        let newest = newest.zip(self.covered_file.digest).map(|(file, digest)| {
             // Only the node that has written the file knows up to which time it has all changes.
             let complete_as_of = self
                 .last_written
                 .filter(|written| written.time == file.time)
                 .map(|written| written.as_of);
-            Arc::new(NewestFile::new(
-                file,
-                self.coverage.scheduled(),
-                complete_as_of,
-            ))
+            Arc::new(NewestFile::new(file, digest, complete_as_of))
         });
 
         self.offered.publish(Offer {
@@ -258,7 +254,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             files: files.to_vec(),
             newest,
             error: self.failure.as_ref().map(|failure| failure.message.clone()),
-            lag_max: pause::lag_max(self.write_duration),
+            lag_max: pause::lag_max(&self.node.local_state()),
+            // A failed listing has no files, but their contents must not be forgotten.
+            contents: if self.has_listing_failed {
+                Vec::new()
+            } else {
+                self.coverage.record.contents(files)
+            },
         });
     }
 
@@ -303,9 +305,17 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         };
         let LatestFile {
             keys,
+            digest,
             encryption: encryption_warning,
             root_key: file_root_key,
         } = inspection.unwrap_or_default();
+
+        self.covered_file.digest = digest;
+        if let (Some((_, file)), Some(digest)) = (newest, digest) {
+            self.coverage
+                .record
+                .add_content(&file.name, digest, /* superseded_at */ None);
+        }
 
         // A file is outdated if it needs a root key that has been replaced, and may be lost. No
         // file is outdated during a rotation.

@@ -2,14 +2,14 @@
 //! functions block.
 //!
 //! A *regular* file is written once per interval, and is named
-//! `kes-CLUSTER-20261228T070000Z.snapshot`. An *early* file saves important changes between two
+//! `kes-CLUSTER-20261228T070000Z.snapshot`. An *early* file saves changes between two
 //! regular files, and ends with `.early.snapshot`. Files with other names are never touched.
 //!
 //! Each new file is read back, which makes it *verified*. A cleanup follows:
 //!
 //! * All older early files *expire*, and so do the regular files beyond the newest `retain_count`.
 //! * Each expired file is compared with the cluster's state, and is removed if the cluster has lost
-//!   nothing that the file has.
+//!   nothing that the file has. It is then *superseded*, which lets `kes backup` prune its copy.
 //! * Otherwise the file is marked as *kept*, and later cleanups skip it. The mark is `LostKeys` if
 //!   the file proves a loss, and `Unverified` if the comparison has failed or is inconclusive.
 
@@ -21,7 +21,7 @@ use jiff::tz::Offset;
 use keswick_base::os::os_error;
 use keswick_crypto::at_rest::{ClusterId, RootKeyId};
 use keswick_keystore::bucket::ObjectEncryption;
-use keswick_state_machine::State;
+use keswick_state_machine::{RestoredDigest, State};
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotFile, SnapshotState};
 
 use super::shortage::SpaceFor;
@@ -29,6 +29,7 @@ use super::storage::{InspectError, SnapshotStorage, StorageError, inspect_in_par
 use crate::root_key::seals::{RecordSealer, SealError};
 use crate::snapshot::coverage::SavedKeys;
 use crate::snapshot::open::OpenSnapshotError;
+use crate::snapshot::record::BackupRecord;
 use crate::snapshot::restore::loss::{Loss, loss_since};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -69,7 +70,7 @@ pub(super) enum SnapshotFileError {
 pub(super) enum FileKind {
     /// The interval has passed.
     Regular,
-    /// The cluster has new keys or versions, or access has changed. The next file in the same
+    /// What a restore loads has changed. The next file in the same
     /// directory or bucket replaces this one.
     Early,
 }
@@ -98,6 +99,16 @@ pub(super) struct ClusterSnapshots {
     pub(super) cluster: ClusterId,
     /// Number of verified regular files that don't expire.
     pub(super) retain_count: usize,
+    /// Receives the files that a cleanup finds to be superseded.
+    pub(super) record: BackupRecord,
+}
+
+/// The file that was just written, with which a cleanup compares the older ones.
+struct NewFile<'a> {
+    state: &'a State,
+    digest: RestoredDigest,
+    /// Unix time in the name of the file.
+    time: i64,
 }
 
 /// An older file that could not be checked or removed.
@@ -111,6 +122,8 @@ pub(super) struct CleanupFailure {
 pub(super) struct LatestFile {
     /// The keys in the file, or `None` if this node can't restore it.
     pub(super) keys: Option<SavedKeys>,
+    /// Digest of the file, or `None` if this node can't restore it.
+    pub(super) digest: Option<RestoredDigest>,
     /// The root key that opens the file, or `None` if it needs several.
     pub(super) root_key: Option<RootKeyId>,
     /// Set if the object store may have encrypted the file with a key of this cluster. Such a file
@@ -296,7 +309,12 @@ impl ClusterSnapshots {
             return Err(SnapshotFileError::NotListed(self.storage.to_string(), name));
         }
 
-        Ok(self.clean_up(kind, older, state, seals, now))
+        let new = NewFile {
+            state,
+            digest: state.restored_digest(),
+            time: now,
+        };
+        Ok(self.clean_up(kind, older, &new, seals))
     }
 
     /// Removes the expired ones of the `older` files after a file of the kind `added_kind` was
@@ -305,13 +323,11 @@ impl ClusterSnapshots {
         &self,
         added_kind: FileKind,
         older: Vec<SnapshotFile>,
-        state: &State,
+        new: &NewFile<'_>,
         seals: &RecordSealer,
-        now: i64,
     ) -> Option<CleanupFailure> {
-        let reviews = self.select_for_review(added_kind, older, now);
-        let failures =
-            group_for_review(reviews).map(|group| self.review_group(group, state, seals));
+        let reviews = self.select_for_review(added_kind, older, new.time);
+        let failures = group_for_review(reviews).map(|group| self.review_group(group, new, seals));
         failures.into_iter().flatten().next_back()
     }
 
@@ -358,12 +374,12 @@ impl ClusterSnapshots {
     fn review_group(
         &self,
         group: Vec<Review>,
-        state: &State,
+        new: &NewFile<'_>,
         seals: &RecordSealer,
     ) -> Option<CleanupFailure> {
         let mut failure = None;
         for review in group {
-            let Err((step, error)) = self.remove_or_keep(&review, state, seals) else {
+            let Err((step, error)) = self.remove_or_keep(&review, new, seals) else {
                 continue;
             };
             // Another node that shares the storage may have removed the file.
@@ -395,21 +411,34 @@ impl ClusterSnapshots {
         failure
     }
 
-    /// Compares an older file with the cluster's `state`. Marks the file as kept if it may still be
+    /// Compares an older file with the `new` one. Marks the file as kept if it may still be
     /// needed, and otherwise removes it if it has expired.
     fn remove_or_keep(
         &self,
         review: &Review,
-        state: &State,
+        new: &NewFile<'_>,
         seals: &RecordSealer,
     ) -> Result<(), (FailedStep, io::Error)> {
         let name = &review.file.name;
-        let find_loss = |old: &State, _encryption: &_| loss_since(old, state, seals);
-        let comparison = match inspect_in_parts(&*self.storage, name, state, seals, find_loss) {
-            Ok(losses_by_part) => most_serious_loss(losses_by_part),
+        let compare = |old: &State, _encryption: &_| {
+            (loss_since(old, new.state, seals), old.restored_digest())
+        };
+        let mut digest = RestoredDigest::default();
+        let comparison = match inspect_in_parts(&*self.storage, name, new.state, seals, compare) {
+            Ok(parts) => {
+                let (losses, digests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
+                digest = digest_of_parts(digests);
+                most_serious_loss(losses)
+            }
             Err(InspectError::NotOpened(error)) => Err(error),
             Err(InspectError::NotDelivered(error)) => return Err((FailedStep::Read, error)),
         };
+
+        // An equal file supersedes nothing, because a backup job doesn't copy it.
+        if matches!(comparison, Ok(None)) {
+            let superseded_at = (digest != new.digest).then_some(new.time);
+            self.record.add_content(name, digest, superseded_at);
+        }
 
         match review.verdict(comparison) {
             Verdict::Leave => Ok(()),
@@ -439,6 +468,7 @@ impl ClusterSnapshots {
     ) -> LatestFile {
         let inspect = |part: &State, encryption: &ObjectEncryption| LatestFile {
             keys: Some(SavedKeys::of(part)),
+            digest: Some(part.restored_digest()),
             root_key: sole_root_key(part),
             encryption: encryption_warning(part, encryption.clone()),
         };
@@ -447,6 +477,7 @@ impl ClusterSnapshots {
         match parts.map_err(InspectError::into_open_error) {
             // A large file may have been read in several parts. Merge their results.
             Ok(parts) => LatestFile {
+                digest: Some(digest_of_parts(parts.iter().filter_map(|part| part.digest))),
                 root_key: parts.iter().find_map(|part| part.root_key),
                 encryption: parts.iter().find_map(|part| part.encryption.clone()),
                 keys: Some(SavedKeys::union(
@@ -511,6 +542,14 @@ fn encryption_warning(state: &State, encryption: ObjectEncryption) -> Option<Buc
         ObjectEncryption::Key(_) => None,
         ObjectEncryption::UnknownKey => Some(BucketEncryption { key: None }),
     }
+}
+
+fn digest_of_parts(parts: impl IntoIterator<Item = RestoredDigest>) -> RestoredDigest {
+    let mut digest = RestoredDigest::default();
+    for part in parts {
+        digest.add_part(part);
+    }
+    digest
 }
 
 /// Returns the most serious of the `losses` in the parts of a file, or `None` if there is no loss.

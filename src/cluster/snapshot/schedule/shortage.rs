@@ -188,6 +188,7 @@ mod tests {
     use super::super::directory::SnapshotDirectory;
     use super::super::retention::FileKind;
     use super::*;
+    use crate::snapshot::record::BackupRecord;
     use crate::test_samples::{apply, cluster, record_sealer};
 
     #[test]
@@ -204,6 +205,7 @@ mod tests {
             }),
             cluster: state.cluster_id().expect("an ID"),
             retain_count: 10,
+            record: BackupRecord::default(),
         };
         let add = |state: &State, now| snapshots.add(FileKind::Regular, state, &seals, now);
         let files = || snapshots.list().expect("listed");

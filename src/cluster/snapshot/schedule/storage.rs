@@ -175,5 +175,12 @@ mod tests {
         // keys.
         let counts = keys_by_part(&bootstrapped(&seals));
         assert!(counts.iter().sum::<usize>() == 400 && counts.iter().all(|count| *count < 100));
+
+        let digest_of = |part: &State, _encryption: &_| part.restored_digest();
+        let parts = inspect_in_parts(&directory, "file", &bootstrapped(&seals), &seals, digest_of);
+        let mut parts = parts.expect("a valid file").into_iter();
+        let mut digest = parts.next().expect("a part");
+        parts.for_each(|part| digest.add_part(part));
+        assert_eq!(digest, saved.restored_digest());
     }
 }

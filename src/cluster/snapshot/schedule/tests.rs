@@ -756,12 +756,8 @@ fn early_and_regular(site: &Site) -> (Vec<PathBuf>, Vec<PathBuf>) {
         .partition(|file| file.to_string_lossy().ends_with(".early.snapshot"))
 }
 
-/// Advances the clock by the shortest interval before an early file. The interval grows with the
-/// time that the last file took to write, so that time is reset first.
+/// Advances the clock by the shortest interval before an early file.
 async fn advance_to_early_file(site: &mut Site) {
-    for node in site.nodes.iter_mut().flatten() {
-        node.write_duration = Duration::ZERO;
-    }
     site.advance(60).await;
 }
 
@@ -822,20 +818,13 @@ async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files(
     }
 }
 
-/// The pause is 20 times the time that the last file took to write, but at least 60 seconds.
-#[tokio::test]
-async fn the_pause_before_an_early_file_grows_with_the_cost_of_a_file() {
-    for (write_seconds, pause) in [(0, 60), (30, 600)] {
-        let mut site = Site::new(SHARED_DIRECTORY);
-        site.advance(INTERVAL).await;
-        // Node 0 has the lowest ID, so it has written the first file, and writes the early ones.
-        site.nodes[0].as_mut().expect("a node").write_duration = Duration::from_secs(write_seconds);
-        site.create_key("new");
-
-        site.advance(pause - 1).await;
-        assert_eq!(site.files("snapshot").len(), 1);
-        site.advance(1).await;
-        assert_eq!(site.files("snapshot").len(), 2);
+#[test]
+fn the_pause_before_an_early_file_follows_from_the_size_of_the_state() {
+    let seals = test_samples::record_sealer(&[1]);
+    for (keys, lag_max) in [(2, 180), (200, 182)] {
+        let state = test_samples::cluster(&seals, keys, 14_000);
+        assert_eq!(pause::after(&state).as_secs(), 60);
+        assert_eq!(pause::lag_max(&state).as_secs(), lag_max);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decides whether a regular or an early snapshot file is due and whether it is this node's turn to
 //! write it, based on the announcements of the members.
 //!
-//! A *regular* file is due once per interval. An *early* file saves important changes between two
+//! A *regular* file is due once per interval. An *early* file saves changes between two
 //! regular files. Each member announces a [`SnapshotStatus`] with the time of its latest regular
 //! file, and whether it is a *candidate*, which means that it expects to be able to write a file.
 //! The candidate whose latest file is the oldest writes the next regular file, and the candidate
@@ -112,7 +112,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         // Every file must have a minimum age before an early file may follow it. Include the
         // announced age, because the listing may lack a file that another member has just written.
         let now = self.node.now() + self.clock_correction;
-        let age_min = pause::after(self.write_duration).as_secs();
+        let age_min = pause::after(&self.node.local_state()).as_secs();
         let are_files_old_enough = listing
             .files
             .iter()
@@ -125,19 +125,17 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
     /// Returns whether `state` has changes that must not wait for the next regular file.
     pub(super) async fn needs_early_file(&self, state: &State) -> bool {
-        if self.coverage.has_unsaved_keys(state).await {
-            return true;
-        }
+        let is_current = self.coverage.digest_of(state).await == self.covered_file.digest;
         if self.early_files() >= EARLY_FILES_MAX_WITHOUT_KEYS {
-            return false;
+            return !is_current && self.coverage.has_unsaved_keys(state).await;
         }
-        self.is_file_requested() || self.coverage.has_unsaved_access(state).await
+        !is_current || self.is_file_requested()
     }
 
     /// Returns whether a backup job waits for a newer file than this node has.
     ///
     /// A backup job copies snapshot files from the members. The member that has a file confirms to
-    /// the job that the file has all of the cluster's keys. If that member has died, no other one
+    /// the job that the file is current. If that member has died, no other one
     /// can confirm it, so the job requests a newer file.
     fn is_file_requested(&self) -> bool {
         let now = self.node.now() + self.clock_correction;

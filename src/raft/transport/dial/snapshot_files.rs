@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_wire::backup::MemberSnapshots;
+use keswick_wire::backup_job::BackupJobTimes;
 
 use super::Dialer;
 use super::link::{CallError, request_with_timeout};
@@ -20,13 +21,43 @@ impl Dialer {
         newer_than: Option<i64>,
         timeout: Duration,
     ) -> Result<MemberSnapshots, String> {
-        let request = request_with_timeout(proto::ListSnapshotFilesRequest { newer_than }, timeout);
+        let job = Bytes::new();
+        let json = self
+            .list(
+                node,
+                proto::ListSnapshotFilesRequest { newer_than, job },
+                timeout,
+            )
+            .await?;
+        serde_json::from_slice(&json).map_err(|_| "invalid response".to_owned())
+    }
+
+    /// Sends `times` to `node`, and returns its own times, or `None` if it doesn't respond.
+    pub(crate) async fn exchange_job_times(
+        &self,
+        node: NodeRef<'_>,
+        times: BackupJobTimes,
+        timeout: Duration,
+    ) -> Option<BackupJobTimes> {
+        let request = proto::ListSnapshotFilesRequest {
+            newer_than: None,
+            job: serde_json::to_vec(&times).ok()?.into(),
+        };
+        serde_json::from_slice(&self.list(node, request, timeout).await.ok()?).ok()
+    }
+
+    /// Returns the JSON with which `node` responds to `request`.
+    async fn list(
+        &self,
+        node: NodeRef<'_>,
+        request: proto::ListSnapshotFilesRequest,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        let request = request_with_timeout(request, timeout);
         let call = self.control(node, timeout, |mut client| async move {
             client.list_snapshot_files(request).await
         });
-
-        let response = call.await.map_err(|error| reason(&error))?;
-        serde_json::from_slice(&response.json).map_err(|_| "invalid response".to_owned())
+        Ok(call.await.map_err(|error| reason(&error))?.json)
     }
 
     /// Reads the chunk at `offset` of the file `name` of `node`.

@@ -158,10 +158,13 @@ impl ControlService for NodeServer {
         let peer = self.peer(&request)?;
         self.ensure_member(peer.node)?;
 
-        let newer_than = request.get_ref().newer_than;
-        let listing = self.control.list_snapshot_files(newer_than).await;
+        let proto::ListSnapshotFilesRequest { newer_than, job } = request.into_inner();
+        let json = match serde_json::from_slice(&job) {
+            Ok(times) => serde_json::to_vec(&self.control.merge_job_times(times)),
+            Err(_) => serde_json::to_vec(&self.control.list_snapshot_files(newer_than).await),
+        };
         Ok(Response::new(proto::ListSnapshotFilesResponse {
-            json: serde_json::to_vec(&listing).unwrap_or_default().into(),
+            json: json.unwrap_or_default().into(),
         }))
     }
 

@@ -17,6 +17,7 @@ use keswick_storage::{
     DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
 };
 use keswick_wire::backup::MemberSnapshots;
+use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use tokio::net::TcpListener;
@@ -162,6 +163,10 @@ impl ControlRpc for StubControlService {
 
     fn report(&self, _: ReportScope) -> Option<NodeReport> {
         None
+    }
+
+    fn merge_job_times(&self, times: BackupJobTimes) -> BackupJobTimes {
+        times
     }
 
     fn list_snapshot_files(&self, _: Option<i64>) -> RpcFuture<'_, MemberSnapshots> {

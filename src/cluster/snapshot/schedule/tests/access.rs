@@ -3,7 +3,7 @@
 //! An *early* snapshot file saves important changes before the next regular file is due. The tests
 //! run on a [`Site`], which has three nodes and a simulated clock.
 
-use keswick_state_machine::{AssignmentRecord, PolicyRecord};
+use keswick_state_machine::{AssignmentRecord, KeyUse, LastUse, PolicyRecord};
 
 use super::*;
 
@@ -57,14 +57,41 @@ async fn each_change_of_access_is_saved_early() {
 }
 
 #[tokio::test]
-async fn a_policy_that_is_written_again_causes_no_file() {
-    let mut site = Site::new(SHARED_DIRECTORY);
-    site.apply(put_policy("/*", 0));
+async fn a_day_with_busy_clients_causes_no_early_file_and_no_other_content() {
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    test_samples::rotate(
+        &site.seals,
+        &mut site.world.borrow_mut().state,
+        "first",
+        b"version 2",
+    );
     site.advance(INTERVAL).await;
+    let digest = site.state().restored_digest();
 
-    site.apply(put_policy("/*", 1));
-    advance_to_early_file(&mut site).await;
-    assert_eq!(site.files("snapshot").len(), 1);
+    for hour in 0..24_u32 {
+        let before = site.state();
+        site.apply(Op::PassHour { hour: hour.into() });
+        let last = LastUse {
+            hour: 500_000 + hour,
+            operations: 1,
+        };
+        site.apply(Op::NoteUses {
+            uses: vec![KeyUse {
+                name: "first".to_owned(),
+                number: 2,
+                last,
+            }],
+        });
+        assert!(site.state() != before);
+
+        for seconds in [60, 3540] {
+            site.advance(seconds).await;
+            assert_eq!(early_and_regular(&site).0, Vec::<PathBuf>::new());
+        }
+    }
+    for file in site.files("snapshot") {
+        assert_eq!(site.open(&file).restored_digest(), digest);
+    }
 }
 
 #[tokio::test]

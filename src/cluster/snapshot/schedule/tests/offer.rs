@@ -10,7 +10,7 @@
 //! file.
 
 use keswick_raft::{ConfirmedState, SnapshotFileSource as _, SnapshotReadError};
-use keswick_state_machine::{RequestId, VersionChange, VersionRecord, VersionStage};
+use keswick_state_machine::{RequestId, SettingChange, VersionChange, VersionRecord, VersionStage};
 use keswick_wire::backup::MemberSnapshots;
 
 use super::access::{delete_policy, put_policy};
@@ -50,7 +50,6 @@ impl Site {
     async fn listing(&self, node: usize, newer_than: Option<i64>) -> MemberSnapshots {
         let confirmed = ConfirmedState {
             state: self.world.borrow().state.clone(),
-            index: u64::try_from(self.requests).ok(),
             as_of: BootClock.elapsed(),
         };
         self.offered(node).list(Some(confirmed), newer_than).await
@@ -228,6 +227,62 @@ async fn a_file_without_a_merged_version_of_an_added_key_is_not_complete() {
         record: site.new_version("first", 2),
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_file_from_before_a_removal_or_a_change_of_settings_is_not_complete() {
+    let mut site = Site::new(SEPARATE_DIRECTORIES);
+    let (name, key) = ("first".to_owned(), site.id_of_key("first"));
+    for change in [
+        Op::ChangeSetting {
+            name: name.clone(),
+            key,
+            change: SettingChange::Disable,
+        },
+        Op::RemoveKey {
+            name: name.clone(),
+            deleted_at: Timestamp::ZERO,
+            hours: 720,
+        },
+        Op::PurgeKey {
+            name,
+            key,
+            wipes: true,
+        },
+    ] {
+        site.assert_needs_new_file(change).await;
+    }
+}
+
+#[tokio::test]
+async fn only_a_different_file_without_a_loss_supersedes_a_file() {
+    let mut site = Site::with_file_of_node_0().await;
+    let verdicts = async |site: &Site| {
+        let contents = site.listing(0, None).await.contents.into_iter();
+        contents
+            .filter(|content| content.superseded_at.is_some())
+            .count()
+    };
+
+    let now = site.world.borrow().now;
+    site.listing(0, Some(now)).await;
+    advance_to_early_file(&mut site).await;
+    assert_eq!(
+        (site.files("snapshot").len(), verdicts(&site).await),
+        (2, 0)
+    );
+
+    let old_state = site.state();
+    site.create_key("lost");
+    advance_to_early_file(&mut site).await;
+    assert_eq!(verdicts(&site).await, 1);
+
+    site.revert_to(old_state);
+    advance_to_early_file(&mut site).await;
+    assert_eq!(
+        (site.files("lost-keys").len(), verdicts(&site).await),
+        (1, 1)
+    );
 }
 
 #[tokio::test]
