@@ -36,6 +36,12 @@ contents:
   - src: ${FILES}/kes-backup.timer
     dst: /usr/lib/systemd/system/kes-backup.timer
     expand: true
+  - src: ${FILES}/kes-backup-prune.service
+    dst: /usr/lib/systemd/system/kes-backup-prune.service
+    expand: true
+  - src: ${FILES}/kes-backup-prune.timer
+    dst: /usr/lib/systemd/system/kes-backup-prune.timer
+    expand: true
   # The server reads its copy in /etc/kes, which postinstall.sh makes.
   - src: ${FILES}/config.yml
     dst: /usr/share/keswick/config.yml

@@ -15,6 +15,10 @@ use keswick_wire::audit_search::{AuditQuery, SeenMember};
 
 use super::searched_log::SearchedLog;
 
+/// Seconds that may pass during a node's first start between its first audit record and the
+/// beginning of its member history.
+const TOLERANCE_SECONDS: i64 = 60;
+
 /// Completes the gaps and notes of `logs`. Also adds an entry with a gap for each former member
 /// that may have served during the queried period. `has_matches` says whether any record has
 /// matched.
@@ -34,6 +38,7 @@ pub(super) fn check(logs: &mut Vec<SearchedLog>, query: &AuditQuery, has_matches
         }
     }
 
+    report_restore(logs, query, has_matches);
     report_copies(logs);
     for log in &mut *logs {
         report_short_history(log, since);
@@ -67,6 +72,37 @@ fn start_of(log: &SearchedLog) -> Option<i64> {
     Some(Timestamp::parse_rfc3339(&format!("{}Z", log.covered.first))?.seconds)
 }
 
+/// Adds a gap if the cluster has begun with a restore during the period, and no log is older. As
+/// with deleted records, a note is enough for a search that has matches and no '--since'.
+fn report_restore(logs: &mut [SearchedLog], query: &AuditQuery, has_matches: bool) {
+    let beginning = |log: &SearchedLog| {
+        let history = log.server.history.as_ref()?;
+        history.is_restored.then_some(history.since)
+    };
+    let Some(began_at) = logs.iter().filter_map(beginning).min() else {
+        return;
+    };
+    let has_older_log = logs
+        .iter()
+        .filter_map(start_of)
+        .any(|start| start + TOLERANCE_SECONDS < began_at);
+    if has_older_log || query.since.is_some_and(|since| since >= began_at) {
+        return;
+    }
+
+    let text = format!(
+        "has begun with a restore at {}; search your copies of the former logs",
+        Timestamp::from_seconds(began_at)
+    );
+    if let Some(log) = logs.iter_mut().find(|log| beginning(log) == Some(began_at)) {
+        if query.since.is_none() && has_matches {
+            log.notes.push(text);
+        } else {
+            log.gaps.push(text);
+        }
+    }
+}
+
 /// Adds a gap to each log that is a copy of another one.
 fn report_copies(logs: &mut [SearchedLog]) {
     // A copy has the same ID of its hash chain as the original. The ID is empty if it is unknown.
@@ -83,10 +119,6 @@ fn report_copies(logs: &mut [SearchedLog]) {
 
 /// Adds a gap or a note to `log` if its server's history of members does not cover the period.
 fn report_short_history(log: &mut SearchedLog, since: Option<i64>) {
-    /// Seconds that may pass during a node's first start between its first audit record and the
-    /// beginning of its member history.
-    const TOLERANCE_SECONDS: i64 = 60;
-
     let Some(history) = &log.server.history else {
         // A local file has no server, and thus no history either.
         let is_from_server = !log.server.log_id.is_empty();

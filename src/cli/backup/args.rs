@@ -8,31 +8,37 @@ use keswick_base::text::duration::GoDuration;
 use crate::args::duration;
 use crate::args::flags::ConnectionFlags;
 
-/// Copy the cluster's scheduled snapshots into a folder, or check the copies
+/// Copy the cluster's scheduled snapshots into a folder, or check or prune the copies
 #[derive(Args)]
 #[command(
     override_usage = "kes backup [options] <folder>",
-    after_help = "Copies the snapshots that the folder lacks, and records the names of admins and \
-                  essential keys. No file\n\
-                  is replaced or deleted. The exit code is 0 only if a member confirms that the \
-                  folder's newest snapshot\n\
-                  has every key and change of access that is older than three minutes. Run it \
-                  every minute, with the\n\
-                  credentials of 'kes access grant NAME --preset backup'.\n\n\
+    after_help = "Copies the snapshots that the folder lacks, and deletes nothing. The exit code \
+                  is 0 only if a member\n\
+                  confirms that the folder's newest snapshot has every change that is older than \
+                  three minutes. Run it\n\
+                  every minute, with the credentials of 'kes access grant NAME --preset \
+                  backup'.\n\n\
                   Examples:\n    $ kes backup /mnt/backup\n    \
-                  $ kes backup --check /mnt/backup --from /mnt/safe/kes-cluster"
+                  $ kes backup --check /mnt/backup --from /mnt/safe/kes-cluster\n    \
+                  $ kes backup --prune /mnt/backup"
 )]
 pub(crate) struct BackupArgs {
     /// Write the time of the last success to this file, for Prometheus' textfile collector
-    #[arg(long, value_name = "FILE", conflicts_with = "check")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["check", "prune"])]
     pub(crate) metrics: Option<PathBuf>,
     /// Time to wait for a snapshot that a member confirms; 90s by default
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "check")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    #[arg(conflicts_with_all = ["check", "prune"])]
     pub(crate) timeout: Option<GoDuration>,
     /// Copy nothing, but open the folder's newest snapshot as a restore would; needs no server
     #[arg(long)]
     pub(crate) check: bool,
-    /// With '--check', use the root keys in this archived directory of 'kes init'
+    /// Delete the superseded copies, except those of the last week and each month's last; needs no
+    /// server or root key
+    #[arg(long, conflicts_with = "check")]
+    pub(crate) prune: bool,
+    /// With '--check', use the root keys in this archived directory of 'kes init', and compare its
+    /// settings
     #[arg(long, value_name = "DIR", requires = "check")]
     pub(crate) from: Option<PathBuf>,
     /// With '--check', use the root key in this file

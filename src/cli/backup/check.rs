@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::args::BackupArgs;
 use crate::failure::Failure;
-use crate::snapshot_files::{folder, root_keys};
+use crate::snapshot_files::{folder, root_keys, settings};
 use crate::terminal::output::Output;
 use crate::terminal::units::uptime;
 
@@ -35,6 +35,13 @@ pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure>
     }
 
     report(args, &snapshot, &state)?;
+    if let Some(kept) = &args.from
+        && let Some(difference) = settings::differences(&snapshot, kept, &configs)?
+    {
+        return Err(Failure::Refused(format!(
+            "{difference}. Copy the current kes-cluster"
+        )));
+    }
     Ok(state.keys_elsewhere())
 }
 

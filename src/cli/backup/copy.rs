@@ -1,17 +1,16 @@
 //! Adds files to the backup folder. A file appears only when it is complete and synced, and
-//! replaces none, so several jobs may share the folder.
+//! replaces none but the index, so several jobs may share the folder.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use keswick_base::disk_budget::DiskBudget;
-use keswick_base::os::atomic_file::parent_of;
-use keswick_base::os::device::{DiskSpace, device_of};
+use keswick_base::os::device::DiskSpace;
 use keswick_base::os::files::{self, FileError};
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::os::{image_volume, system};
+use keswick_wire::backup::MemberSnapshots;
 
 use crate::terminal::units::size;
 
@@ -21,28 +20,22 @@ const TEMPORARY_PREFIX: &str = ".kes-backup";
 /// Time without a write after which an unfinished file belongs to no running job.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
 
-/// Data directory of a node that the packages have installed.
-const PACKAGED_DATA_DIRECTORY: &str = "/var/lib/kes/data";
-
-/// Space that the job leaves for a node whose data directory it doesn't know.
+/// Space that the job leaves for a node that it doesn't know.
 const UNKNOWN_NODE_BYTES: u64 = 256 << 20;
 
-/// Returns the space that the job leaves free on `disk`, which has `folder`. A node may use the
-/// same disk, and the copies must not take the space that it needs for its own snapshots. Returns 0
-/// if the whole disk is no larger than [`UNKNOWN_NODE_BYTES`], because no copy could be written
-/// otherwise.
-fn reserved_bytes(folder: &Path, disk: DiskSpace) -> u64 {
+/// Returns the space that the job leaves free on `disk`, because a node may use it too. That is
+/// assumed of each of the `members` whose disk has exactly the same size. Returns 0 if the whole
+/// disk is no larger than [`UNKNOWN_NODE_BYTES`], because no copy could be written otherwise.
+fn reserved_bytes(disk: DiskSpace, members: &[MemberSnapshots]) -> u64 {
     if disk.total_bytes <= UNKNOWN_NODE_BYTES {
         return 0;
     }
 
-    let data = Path::new(PACKAGED_DATA_DIRECTORY);
-    let budget = if data.exists() && device_of(data) == device_of(folder) {
-        DiskBudget::of(data)
-    } else {
-        DiskBudget::default()
-    };
-    UNKNOWN_NODE_BYTES.max(budget.snapshot_warning_bytes())
+    members
+        .iter()
+        .filter(|member| member.disk_bytes == disk.total_bytes)
+        .map(|member| member.reserved_bytes)
+        .fold(UNKNOWN_NODE_BYTES, u64::max)
 }
 
 /// Creates `folder`, but not its parents, and removes the unfinished files of killed jobs.
@@ -78,18 +71,17 @@ fn is_abandoned(entry: &fs::DirEntry) -> bool {
 
 /// Creates a temporary file, which [`finish`] moves to `path`. Fails if writing `bytes` would leave
 /// less free space than [`reserved_bytes`].
-pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
+pub(super) fn start(
+    path: &Path,
+    bytes: u64,
+    members: &[MemberSnapshots],
+) -> Result<OutputFile, FileError> {
     let create = || {
-        // `OutputFile` appends a random number and `.tmp` to the prefix, so each job has its own
-        // file, which `is_abandoned` recognizes.
-        let prefix = path.with_file_name(TEMPORARY_PREFIX);
-        let mut file = OutputFile::create(&prefix, PRIVATE, IfExists::Fail)?;
-        // Choose the name to which `finish` renames the file. `IfExists::Fail` applies to it too.
-        file.set_path(path.to_owned());
+        let file = temporary_file(path, IfExists::Fail)?;
 
         // Ignore the error: some network file systems don't report their space.
         if let Ok(disk) = system::disk_space_of_file(file.as_file()) {
-            let reserved = reserved_bytes(parent_of(path), disk);
+            let reserved = reserved_bytes(disk, members);
             if reserved > 0 && disk.free_bytes < reserved.saturating_add(bytes) {
                 return Err(io::Error::other(format!(
                     "less than {} would be left on the disk; see 'Delete old copies' in \
@@ -101,6 +93,25 @@ pub(super) fn start(path: &Path, bytes: u64) -> Result<OutputFile, FileError> {
         Ok(file)
     };
     create().map_err(files::failed("write", path))
+}
+
+/// Creates an unfinished file, which gets the name `path` when it is finished.
+fn temporary_file(path: &Path, if_exists: IfExists) -> io::Result<OutputFile> {
+    // `OutputFile` appends a random number and `.tmp` to the prefix, so each job has its own file,
+    // which `is_abandoned` recognizes.
+    let mut file = OutputFile::create(&path.with_file_name(TEMPORARY_PREFIX), PRIVATE, if_exists)?;
+    file.set_path(path.to_owned());
+    Ok(file)
+}
+
+/// Replaces the file at `path` durably.
+pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), FileError> {
+    let write = || {
+        let mut file = temporary_file(path, IfExists::Replace)?;
+        file.write_all(content)?;
+        file.finish()
+    };
+    write().map_err(files::failed("write", path))
 }
 
 /// Gives `file` its name durably. Returns `false` if another job was faster.

@@ -2,9 +2,11 @@
 //!
 //! Each attempt lists the snapshots of all cluster members, and fetches the missing ones. A member
 //! *confirms* a snapshot by reporting its *lag*: how long ago the snapshot was last known to have
-//! all of the cluster's keys, policies and identities. The lag is 0 if the snapshot lacks nothing.
+//! everything that a restore loads. The lag is 0 if the snapshot lacks nothing.
 //! The job succeeds if the newest file in the folder has an acceptable lag. Otherwise the next
 //! attempt requests a newer snapshot.
+//!
+//! With each listing, the job reports which content it holds. That tells the cluster of a success.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,16 +15,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use keswick_base::os::files;
-use keswick_base::os::output_file::sync_parent;
 use keswick_base::text::duration::display_seconds;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{BackupSource, Client, ClientError};
-use keswick_wire::backup::BackupListing;
+use keswick_wire::backup::{BackupListing, MemberSnapshots};
 use keswick_wire::diagnosis::{SnapshotFile, SnapshotState};
+use sha2::{Digest as _, Sha256};
 
+use super::copies::Copies;
 use super::copy;
 use crate::failure::{Failure, OrFailure};
-use crate::snapshot_files::folder::{Folder, SnapshotName};
+use crate::snapshot_files::folder::{Folder, SnapshotName, is_cluster_id};
+use crate::snapshot_files::index::IndexedFile;
 use crate::snapshot_files::names;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
 
@@ -105,8 +109,24 @@ impl<'a> Job<'a> {
     /// Lists and copies once. The outer error ends the job. The inner error says why the backup is
     /// not complete yet, which another attempt may change.
     async fn attempt(&mut self) -> Result<Result<Success, String>, Failure> {
+        // The cluster is usually that of the folder's newest file.
+        let folder = Folder::read(self.folder)?;
+        let last_cluster = folder
+            .newest_of_each_cluster()
+            .first()
+            .map(|newest| &newest.cluster);
+        let copies = last_cluster
+            .map(|cluster| Copies::read(self.folder, cluster))
+            .transpose()?;
+        let reported = copies.as_ref().and_then(held_content).map(str::to_owned);
+
         let start = Instant::now();
-        let source = match self.client.list_backup(self.unconfirmed_time.take()).await {
+        let newer_than = self.unconfirmed_time.take();
+        let source = match self
+            .client
+            .list_backup(newer_than, reported.as_deref())
+            .await
+        {
             Err(ClientError::NotClustered) => {
                 return Err(incomplete("the server is not part of a cluster"));
             }
@@ -126,8 +146,19 @@ impl<'a> Job<'a> {
             ));
         }
 
+        if !is_cluster_id(&listing.cluster_id) {
+            return Ok(Err(format!(
+                "the node has no cluster: {}",
+                escape_for_display(&listing.problem)
+            )));
+        }
+        let mut copies = match copies {
+            Some(copies) if copies.cluster == listing.cluster_id => copies,
+            _ => Copies::read(self.folder, &listing.cluster_id)?,
+        };
+
         // Record the names of the admins and essential keys even if the copying has failed.
-        let copy_result = self.copy_missing(&source).await;
+        let copy_result = self.copy_missing(&source, &mut copies).await;
         let record_result = self.record_names(listing);
         copy_result.and(record_result)?;
         if listing.members.iter().all(|member| member.has_no_schedule) {
@@ -136,16 +167,22 @@ impl<'a> Job<'a> {
             ));
         }
 
-        let folder = Folder::read(self.folder)?;
-        let newest = folder.newest(&listing.cluster_id);
-        match self.check_confirmation(listing, newest, start.elapsed()) {
+        match self.check_confirmation(listing, &copies, start.elapsed()) {
             Ok(success) => {
-                // An earlier job may have been killed before it synced the folder.
-                let path = self.folder.join(&success.newest);
-                sync_parent(&path).map_err(files::failed("sync", self.folder))?;
+                copies.confirm(&success.newest, listing)?;
+                if self.copy_errors.is_empty() && !self.has_missed_file {
+                    copies.review(listing)?;
+                }
+
+                let held = held_content(&copies);
+                if held.is_some() && held != reported.as_deref() {
+                    // Ignore the error: the copy is complete, and the next run reports it too.
+                    let _ = self.client.list_backup(None, held).await;
+                }
                 Ok(Ok(success))
             }
             Err(reason) => {
+                let newest = copies.newest();
                 if let Some(newest) = newest
                     && newest.is_from_future()
                 {
@@ -162,12 +199,12 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Checks that a member confirms the `newest` file with an acceptable lag. The error says why
-    /// the lag is unknown or too long. The listing has the age `elapsed`.
+    /// Checks that a member confirms the newest of the `copies` with an acceptable lag. The error
+    /// says why the lag is unknown or too long. The listing has the age `elapsed`.
     fn check_confirmation(
         &self,
         listing: &BackupListing,
-        newest: Option<&SnapshotName>,
+        copies: &Copies<'_>,
         elapsed: Duration,
     ) -> Result<Success, String> {
         // A node reports a problem if it doesn't know the cluster's current state, for example
@@ -175,31 +212,36 @@ impl<'a> Job<'a> {
         if !listing.problem.is_empty() {
             return Err(listing.problem.clone());
         }
-        let name = &newest
-            .ok_or("the folder has no snapshot of this cluster")?
-            .name;
+        let newest = copies
+            .newest()
+            .ok_or("the folder has no snapshot of this cluster")?;
+        let name = &newest.name;
 
-        let confirmation = listing
-            .members
-            .iter()
-            .filter_map(|member| member.confirmation.as_ref())
-            .filter(|confirmation| confirmation.file == *name)
+        let bytes = self
+            .folder
+            .join(name)
+            .metadata()
+            .map(|file| file.len())
+            .ok();
+        let confirmations = listing.members.iter().filter_map(|member| {
+            let confirmation = member.confirmation.as_ref()?;
+            let is_held = match member.digest_of(&confirmation.file) {
+                Some(content) => copies.content_of(newest) == Some(content),
+                // The member is not upgraded yet.
+                None => confirmation.file == *name && Some(confirmation.bytes) == bytes,
+            };
+            is_held.then_some(confirmation)
+        });
+        let confirmation = confirmations
             .min_by_key(|confirmation| confirmation.lag)
-            .ok_or_else(|| {
-                format!("no member confirms that {name} has all keys and changes of access")
-            })?;
-
-        let bytes = self.folder.join(name).metadata().map(|file| file.len());
-        if bytes.ok() != Some(confirmation.bytes) {
-            return Err(format!("the folder's {name} differs from the member's"));
-        }
+            .ok_or_else(|| format!("no member confirms that {name} is current"))?;
 
         // The cluster may have changed since the listing, so add its age. `lag_max` is the highest
         // lag that occurs while the nodes write their snapshots as usual.
         let lag = confirmation.lag.saturating_add(elapsed.as_secs());
         if lag > confirmation.lag_max {
             return Err(format!(
-                "{name} lacks keys or changes of access from the last {}",
+                "{name} lacks changes from the last {}",
                 display_seconds(lag)
             ));
         }
@@ -212,16 +254,28 @@ impl<'a> Job<'a> {
 
     /// Copies the listed files that the folder lacks, newest first. Fails only if the folder can't
     /// be read or written. Failed downloads are noted in `copy_errors` and `has_missed_file`.
-    async fn copy_missing(&mut self, source: &BackupSource) -> Result<(), Failure> {
+    async fn copy_missing(
+        &mut self,
+        source: &BackupSource,
+        copies: &mut Copies<'_>,
+    ) -> Result<(), Failure> {
         self.copy_errors.clear();
         self.has_missed_file = false;
 
-        let folder = Folder::read(self.folder)?;
-        for (local_name, holders) in missing_files(&source.listing, &folder).into_iter().rev() {
+        for (local_name, holders) in listed_files(&source.listing).into_iter().rev() {
+            let content = holders
+                .iter()
+                .find_map(|(member, _)| member.digest_of(local_name.unmarked()));
+            if !copies.needs(&local_name, content) {
+                continue;
+            }
+
             // Try each member that has the file, until one download succeeds.
             let mut result = Ok(());
             for (member, file) in holders {
-                result = self.download(source, member, file, &local_name).await?;
+                result = self
+                    .download(source, member, file, &local_name, copies)
+                    .await?;
                 if result.is_ok() {
                     break;
                 }
@@ -251,21 +305,24 @@ impl<'a> Job<'a> {
     async fn download(
         &mut self,
         source: &BackupSource,
-        member: &str,
+        member: &MemberSnapshots,
         file: &SnapshotFile,
         local_name: &SnapshotName,
+        copies: &mut Copies<'_>,
     ) -> Result<Result<(), ClientError>, Failure> {
         let path = self.folder.join(&local_name.name);
-        let mut output = copy::start(&path, file.bytes)?;
+        let mut output = copy::start(&path, file.bytes, &source.listing.members)?;
         let size_mismatch =
             || ClientError::InvalidResponse("the size differs from the listing".into());
 
         let mut remaining_bytes = file.bytes;
         let mut write_result = Ok(());
+        let mut digest = Sha256::new();
         let write = async |chunk: &[u8]| {
             remaining_bytes = remaining_bytes
                 .checked_sub(chunk.len() as u64)
                 .ok_or_else(size_mismatch)?;
+            digest.update(chunk);
             write_result = output.write_all(chunk);
             if write_result.is_err() {
                 // The callback can stop the download only with a `ClientError`. This one is never
@@ -276,7 +333,7 @@ impl<'a> Job<'a> {
         };
         let fetch_result = self
             .client
-            .fetch_backup(source, member, &file.name, write)
+            .fetch_backup(source, &member.name, &file.name, write)
             .await;
         write_result.map_err(files::failed("write", &path))?;
 
@@ -285,8 +342,16 @@ impl<'a> Job<'a> {
             Ok(_) => return Ok(Err(size_mismatch())),
             Err(error) => return Ok(Err(error)),
         }
-        // The file is not new if another job has stored it in the meantime.
+
+        let received = IndexedFile {
+            sha256: hex::encode(digest.finalize()),
+            content: member.digest_of(local_name.unmarked()).map(str::to_owned),
+            is_superseded: false,
+        };
+        copies.make_way(local_name, &received)?;
+        // The file is not new if another job has stored it, or if only its entry was missing.
         let is_new = copy::finish(output)?;
+        copies.add(local_name.clone(), received)?;
         if is_new {
             self.report(&local_name.name);
         }
@@ -315,7 +380,7 @@ impl<'a> Job<'a> {
         };
 
         let path = self.folder.join(&name);
-        let mut output = copy::start(&path, text.len() as u64)?;
+        let mut output = copy::start(&path, text.len() as u64, &listing.members)?;
         output
             .write_all(text.as_bytes())
             .map_err(files::failed("write", &path))?;
@@ -337,24 +402,33 @@ impl<'a> Job<'a> {
     }
 }
 
-/// Returns the name that each missing file gets in the folder, oldest first, with the members that
+/// Returns the digest of the content of the newest of the `copies`, if it is known.
+fn held_content<'a>(copies: &'a Copies<'_>) -> Option<&'a str> {
+    copies.content_of(copies.newest()?)
+}
+
+/// Returns the name that each listed file gets in the folder, oldest first, with the members that
 /// list the file.
-fn missing_files<'a>(
-    listing: &'a BackupListing,
-    folder: &Folder,
-) -> BTreeMap<SnapshotName, Vec<(&'a str, &'a SnapshotFile)>> {
-    let mut missing = BTreeMap::<_, Vec<_>>::new();
+fn listed_files(
+    listing: &BackupListing,
+) -> BTreeMap<SnapshotName, Vec<(&MemberSnapshots, &SnapshotFile)>> {
+    let mut listed = BTreeMap::<_, Vec<_>>::new();
     for member in &listing.members {
         for file in member.files.iter().filter(|file| file.bytes > 0) {
             // The name of the copy includes the file's state, such as lost keys. Take the state
             // from the listing, because objects in a bucket are not renamed when it changes.
             let name = SnapshotName::parse(&file.name).map(|name| name.marked(file.state));
-            if let Some(name) = name.filter(|name| !folder.contains(name)) {
-                missing.entry(name).or_default().push((&*member.name, file));
+            if let Some(name) = name.filter(|name| name.cluster == listing.cluster_id) {
+                listed.entry(name).or_default().push((member, file));
             }
         }
     }
-    missing
+
+    // Prefer a member that knows the content.
+    for (name, holders) in &mut listed {
+        holders.sort_by_key(|(member, _)| member.digest_of(name.unmarked()).is_none());
+    }
+    listed
 }
 
 /// Returns the problems of the members, each after a semicolon.

@@ -1,14 +1,16 @@
 //! `kes backup`, which copies the scheduled snapshots of a cluster into a folder.
 //!
 //! The nodes write and test the snapshots themselves. [`job`] only fetches them, until a member
-//! confirms that the newest snapshot in the folder contains the current keys, policies and
-//! identities. With `--check`, [`check`] instead tests that the operator's archived root keys open
-//! that snapshot.
+//! confirms that the newest snapshot in the folder is current. With `--check`, [`check`] instead
+//! tests that the operator's archived root keys open that snapshot. With `--prune`, [`prune`]
+//! deletes old copies.
 
 pub(crate) mod args;
 mod check;
+mod copies;
 mod copy;
 mod job;
+mod prune;
 
 use std::io::Write as _;
 use std::path::Path;
@@ -41,6 +43,10 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     let folder = Path::new(arguments.required("folder")?);
     arguments.finish()?;
 
+    if args.prune {
+        return delete_old_copies(args, folder);
+    }
+
     let keys_elsewhere = if args.check {
         // Let Ctrl-C end the process, because reading the snapshot blocks the thread.
         with_blocking_progress("Checking the snapshot", || {
@@ -51,6 +57,26 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     };
     if keys_elsewhere {
         print_labeled_error("WARNING:", KEYS_ELSEWHERE);
+    }
+    Ok(())
+}
+
+/// Prunes `folder`, and reports the deleted files.
+fn delete_old_copies(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
+    let output = Output::detect();
+    let mut deleted = Vec::new();
+    prune::run(folder, |name| {
+        if !args.json {
+            // Ignore the error: a closed pipe must not stop the pruning.
+            let _ = output.print(&format!("deleted {name}\n"));
+        }
+        deleted.push(name.to_owned());
+    })?;
+
+    if args.json {
+        output.print_json(&json!({ "deleted": deleted }), /* may_indent */ true)?;
+    } else if output.terminal && deleted.is_empty() {
+        output.print("No copy is both superseded and old enough to be deleted.\n")?;
     }
     Ok(())
 }
@@ -91,7 +117,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
             lag => format!(", except for the last {}", display_seconds(lag)),
         };
         output.print(&format!(
-            "'{}' has all of the cluster's own keys and changes of access{missing}.\n",
+            "'{}' has all changes of the cluster{missing}.\n",
             newest.display()
         ))?;
     }

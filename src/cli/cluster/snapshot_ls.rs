@@ -1,5 +1,5 @@
 //! `kes cluster snapshot ls`: lists the scheduled snapshots of all members, and counts the keys
-//! without a backup. Also lists a bucket without a server.
+//! that are in none. Also lists a bucket without a server.
 //!
 //! With `cluster.snapshots`, the members take turns saving *scheduled* snapshots. The command finds
 //! them in the reports that the members provide for `kes diagnose`.
@@ -25,7 +25,7 @@ use crate::terminal::output::{Output, print_stderr};
 use crate::terminal::time::format_in_local_zone;
 use crate::terminal::units::size;
 
-/// List the scheduled snapshots, and count the keys without a backup
+/// List the scheduled snapshots, and count the keys that are in none
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster snapshot ls [options] [s3://<bucket>/<folder>]",

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
 use keswick_client::Client;
+use keswick_wire::backup_job::BackupJobStatus;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
 
 use super::args::StatusArgs;
@@ -159,6 +160,14 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
                 None => "unknown".to_owned(),
             },
         ));
+        // A cluster with a bucket needs no job, so only `kes diagnose` notes that none has run.
+        let job = status
+            .backup_job
+            .filter(|job| *job != BackupJobStatus::default());
+        rows.extend(job.map(|job| {
+            let verdict = if job.is_overdue { "overdue: " } else { "" };
+            ("Backup", format!("{verdict}{job}"))
+        }));
     }
 
     // Without a quorum, a node can at most decrypt, except with the keys that are marked as

@@ -40,7 +40,7 @@ const API_KEY_FILE: &str = "KES_API_KEY_FILE";
 
 /// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other
 /// program.
-const CA_FILE: &str = "KES_CA_FILE";
+pub(crate) const CA_FILE: &str = "KES_CA_FILE";
 
 /// Endpoint that is used if no server is configured.
 const DEFAULT_SERVER: &str = "127.0.0.1:7373";

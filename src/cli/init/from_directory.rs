@@ -13,8 +13,11 @@
 //! trust the certificates in `servers.crt`.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
 
 use keswick_base::os::files;
 use keswick_base::secret::{SecretBytes, SecretString};
@@ -38,9 +41,10 @@ use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 use super::args::InitArgs;
 use super::snapshot::ChosenSnapshot;
 use super::{ROOT_KEY_FILE, admin_environment, directories, make_certificates_public};
+use crate::block_on_without_ctrl_c_handler;
 use crate::failure::{Failure, refused};
 use crate::identity::IdentityError;
-use crate::snapshot_files::{folder, root_keys};
+use crate::snapshot_files::{folder, root_keys, settings};
 use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
 
 /// The cluster that was prepared.
@@ -112,6 +116,10 @@ pub(super) fn prepare(
     }
 
     new_directory.warn_of_changes(&configs, &former_nodes, &nodes);
+    new_directory.warn_of_outdated_settings(&configs)?;
+    new_directory
+        .warnings
+        .extend(running_node_warning(&former_nodes));
     new_directory.check_kept_files(&configs, root_key.is_some());
     new_directory.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
     // The kept Ansible inventory is valid only for the same nodes at the same addresses.
@@ -147,6 +155,23 @@ fn retained_member_names(
         );
     }
     names
+}
+
+/// Returns a warning if one of the `former_nodes` accepts a connection within a second.
+fn running_node_warning(former_nodes: &[PlannedNode]) -> Option<String> {
+    let (sender, receiver) = mpsc::channel();
+    for node in former_nodes {
+        let (sender, address) = (sender.clone(), node.address(node.port));
+        // The thread may outlast the wait, because a lookup has no time limit.
+        thread::spawn(move || TcpStream::connect(&address).is_ok() && sender.send(address).is_ok());
+    }
+    drop(sender);
+
+    let address = receiver.recv_timeout(Duration::from_secs(1)).ok()?;
+    Some(format!(
+        "a server responds at {address}, so the former cluster may still run. Stop it for good \
+         before the restore, or two clusters will have one ID"
+    ))
 }
 
 /// Returns the hosts of the `former_nodes` on which none of the new `nodes` runs.
@@ -470,6 +495,20 @@ impl NewDirectory<'_> {
                     .to_owned(),
             );
         }
+    }
+
+    /// Warns if the backup folder records other settings than the kept `configs` have.
+    fn warn_of_outdated_settings(&mut self, configs: &[NodeConfig]) -> Result<(), Failure> {
+        let Some(snapshot) = &self.snapshot else {
+            return Ok(());
+        };
+        let compare = async { Ok(settings::differences(&snapshot.path, self.kept, configs)?) };
+        if let Some(difference) = block_on_without_ctrl_c_handler(compare)? {
+            self.warnings.push(format!(
+                "{difference}. Use a later copy, or correct the new directory"
+            ));
+        }
+        Ok(())
     }
 
     /// Warns of kept snapshots, which the new cluster will not see, and of root keys that differ

@@ -18,7 +18,7 @@ use crate::terminal::progress::with_blocking_progress;
 
 /// The snapshot that the new cluster will restore.
 pub(super) struct ChosenSnapshot {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// Earlier results of [`Self::fit`], so that the snapshot is read only once for all nodes that
     /// have the same root key file.
     checked: Vec<CheckedKeyFile>,

@@ -1,6 +1,5 @@
-//! The digest by which a playbook recognizes the snapshot that `kes init` has checked.
+//! The digest by which a playbook or the backup job recognizes a snapshot file.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -37,11 +36,7 @@ impl<'a> DigestReader<'a> {
 
     /// Returns the digest of the parts so far, in hex.
     pub(crate) fn digest(&self) -> String {
-        let mut text = String::new();
-        for byte in self.digest.clone().finalize() {
-            let _ = write!(text, "{byte:02x}");
-        }
-        text
+        hex::encode(self.digest.clone().finalize())
     }
 
     /// Reads the rest of the file, and returns its digest in hex.

@@ -3,6 +3,7 @@
 //! ```text
 //! kes-CLUSTER-TIME[.early].snapshot[.lost-keys|.unverified]   a snapshot
 //! kes-CLUSTER-TIME.names.json                                 admins and essential keys
+//! kes-CLUSTER.index.json                                      digests, verdicts and settings
 //! ```
 //!
 //! The last suffix of a snapshot is its *mark*. `.lost-keys` means that the file has keys or
@@ -11,7 +12,8 @@
 //! states that have a mark.
 //!
 //! `.early` denotes a snapshot that was saved soon after a change, ahead of the schedule. It is as
-//! complete as any other. The `.names.json` files are handled by the module `names`.
+//! complete as any other. The `.names.json` files are handled by the module `names`, and the
+//! index by `index`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -27,10 +29,14 @@ use keswick_crypto::at_rest::SnapshotHeader;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_wire::diagnosis::SnapshotState;
 
+use super::index::Index;
 use crate::failure::Failure;
 use crate::terminal::output::print_labeled_error;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// End of the name of a copy that the job has set aside.
+pub(crate) const DAMAGED_SUFFIX: &str = ".damaged";
 
 /// Maximum number of files that a refusal lists.
 const CANDIDATES_MAX: usize = 20;
@@ -41,10 +47,14 @@ pub(super) fn parse_stem(stem: &str) -> Option<(&str, i64)> {
     let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
     let time = Offset::UTC.to_timestamp(time).ok()?.as_second();
 
-    let is_id = cluster.len() == 32 && cluster.bytes().all(|digit| digit.is_ascii_hexdigit());
     // The time parser accepts more spellings than a node writes.
     let is_canonical = format_stem(cluster, time) == stem;
-    (is_id && is_canonical).then_some((cluster, time))
+    (is_cluster_id(cluster) && is_canonical).then_some((cluster, time))
+}
+
+/// Returns whether `text` has the form of a cluster's ID, and so is safe in a path.
+pub(crate) fn is_cluster_id(text: &str) -> bool {
+    text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Returns `kes-CLUSTER-TIME` for a Unix `time`.
@@ -59,7 +69,7 @@ pub(crate) struct SnapshotName {
     /// Unix time in the name.
     pub(crate) time: i64,
     pub(crate) name: String,
-    cluster: String,
+    pub(crate) cluster: String,
     /// The mark at the end of the name, or `Verified` without one.
     pub(crate) state: SnapshotState,
 }
@@ -101,6 +111,11 @@ impl SnapshotName {
             state,
             ..self
         }
+    }
+
+    /// Returns the name without its mark.
+    pub(crate) fn unmarked(&self) -> &str {
+        split_mark(&self.name).0
     }
 
     /// Returns whether the time in the name is ahead of this machine's clock.
@@ -157,12 +172,8 @@ impl Folder {
         Ok(folder)
     }
 
-    pub(crate) fn contains(&self, name: &SnapshotName) -> bool {
-        self.snapshots.contains(name)
-    }
-
     /// Iterates over the snapshots of `cluster`, newest first.
-    fn snapshots_of(&self, cluster: &str) -> impl Iterator<Item = &SnapshotName> {
+    pub(crate) fn snapshots_of(&self, cluster: &str) -> impl Iterator<Item = &SnapshotName> {
         self.snapshots
             .iter()
             .rev()
@@ -170,13 +181,13 @@ impl Folder {
     }
 
     /// Returns the newest snapshot of `cluster` that has no mark, if there is one.
-    pub(crate) fn newest(&self, cluster: &str) -> Option<&SnapshotName> {
+    fn newest(&self, cluster: &str) -> Option<&SnapshotName> {
         self.snapshots_of(cluster)
             .find(|file| !file.state.is_kept())
     }
 
     /// Returns the newest snapshot of each cluster, whether it has a mark or not.
-    fn newest_of_each_cluster(&self) -> Vec<&SnapshotName> {
+    pub(crate) fn newest_of_each_cluster(&self) -> Vec<&SnapshotName> {
         let mut seen_clusters = BTreeSet::new();
         self.snapshots
             .iter()
@@ -213,6 +224,24 @@ impl Folder {
             });
         };
 
+        // After a merge into a new cluster, the kept directory may still have the former ID.
+        let root_key =
+            |file: &SnapshotName| Some(header_of(&self.path.join(&file.name))?.root_key_id);
+        let is_successor = |file: &&SnapshotName| {
+            file.cluster != cluster
+                && file.time > newest.time
+                && root_key(file).is_some_and(|key| Some(key) == root_key(newest))
+        };
+        if let Some(successor) = newest_of_each.into_iter().find(is_successor) {
+            return Err(UnclearChoice {
+                reason: format!(
+                    "another cluster with the same root key has a newer snapshot, so the ID \
+                     {cluster} may be outdated"
+                ),
+                candidates: vec![successor, newest],
+            });
+        }
+
         // Look for files that may make `newest` the wrong choice. A file with a later time has a
         // mark, because `newest` is the newest file without one.
         let is_doubtful = |file: &&SnapshotName| {
@@ -246,6 +275,36 @@ impl Folder {
         })
     }
 
+    /// Fails if the job has confirmed a later file than `newest`.
+    fn check_is_complete(&self, newest: &SnapshotName) -> Result<(), Failure> {
+        let confirmed = Index::read(&self.path, &newest.cluster)?.confirmed;
+        match confirmed.as_deref().and_then(SnapshotName::parse) {
+            Some(confirmed) if confirmed.time > newest.time => Err(Failure::Refused(format!(
+                "'{}' lacks its newest snapshot, {}. Copy the folder again. To do without that \
+                 snapshot, name the file '{}'",
+                self.path.display(),
+                confirmed.name,
+                self.path.join(&newest.name).display()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Warns of the files of the cluster of `newest` that may have keys which it lacks.
+    fn warn_of_marked_files(&self, newest: &SnapshotName) {
+        let marked = self
+            .snapshots_of(&newest.cluster)
+            .filter(|file| file.state.is_kept());
+        for file in marked.take(CANDIDATES_MAX) {
+            let warning = format!(
+                "'{}' may have keys that the newest snapshot lacks; see 'Scheduled snapshots' in \
+                 operate/backup.md",
+                self.path.join(&file.name).display()
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+    }
+
     /// Warns of each manually saved snapshot that may be newer than `newest`.
     fn warn_of_saved_files(&self, newest: &SnapshotName) {
         let may_be_newer = |path: &PathBuf| {
@@ -256,7 +315,10 @@ impl Folder {
                 && cluster_id_in(path).is_some_and(|cluster| cluster == newest.cluster)
         };
 
-        let visible = self.others.iter().filter(|name| !name.starts_with('.'));
+        let visible = self
+            .others
+            .iter()
+            .filter(|name| !name.starts_with('.') && !name.ends_with(DAMAGED_SUFFIX));
         let paths = visible.map(|name| self.path.join(name));
         for path in paths.filter(may_be_newer) {
             let warning = format!(
@@ -271,10 +333,13 @@ impl Folder {
 /// Returns the cluster ID in the snapshot at `path`, or `None` unless that is a regular file with
 /// the header of a snapshot.
 pub(crate) fn cluster_id_in(path: &Path) -> Option<String> {
+    Some(header_of(path)?.cluster_id.to_string())
+}
+
+fn header_of(path: &Path) -> Option<SnapshotHeader> {
     // Check the type before opening the path, because reading a pipe could block or consume it.
     path.metadata().ok().filter(fs::Metadata::is_file)?;
-    let header = SnapshotHeader::read(&mut File::open(path).ok()?).ok()?;
-    Some(header.cluster_id.to_string())
+    SnapshotHeader::read(&mut File::open(path).ok()?).ok()
 }
 
 /// Returns the `cluster.id` of these nodes, or `None` if they have none or disagree.
@@ -316,6 +381,8 @@ pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<Path
         },
     )?;
 
+    folder.check_is_complete(newest)?;
+    folder.warn_of_marked_files(newest);
     folder.warn_of_saved_files(newest);
     Ok(path.join(&newest.name))
 }

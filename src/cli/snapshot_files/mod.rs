@@ -3,6 +3,8 @@
 
 pub(crate) mod digest;
 pub(crate) mod folder;
+pub(crate) mod index;
 pub(crate) mod names;
 pub(crate) mod restored;
 pub(crate) mod root_keys;
+pub(crate) mod settings;

@@ -1,9 +1,9 @@
 //! The records of named admins and essential keys in a backup folder. Snapshots leave both out.
 //!
 //! Named admins are the admins that were granted through the API. Essential keys are the keys that
-//! are marked for use without a quorum. Whenever either list has changed, the backup job writes a
-//! new record: a JSON file with both lists and the IDs of the nodes. After a restore, the records
-//! provide the commands that bring the admins and the marks back.
+//! are marked for use without a quorum. Whenever either list or a member has changed, the backup
+//! job writes a new record: a JSON file with both lists and the IDs of the nodes. After a restore,
+//! the records provide the commands that bring the admins and the marks back.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ fn read(path: &Path) -> Option<UnsavedNames> {
 }
 
 /// Returns the file name and the content of a new record with the `current` names, or `None` if the
-/// newest record already has them.
+/// newest record already has them. `cluster` must be a valid ID.
 pub(crate) fn next_record(
     folder: &Folder,
     cluster: &str,
@@ -61,9 +61,7 @@ pub(crate) fn next_record(
     let is_unchanged = last
         .as_ref()
         .and_then(|(_, path)| read(path))
-        .is_some_and(|last| {
-            last.admins == current.admins && last.essential_keys == current.essential_keys
-        });
+        .is_some_and(|last| last == *current);
     if is_unchanged {
         return Ok(None);
     }
@@ -72,13 +70,6 @@ pub(crate) fn next_record(
     let now = Timestamp::now().seconds;
     let time = last.map_or(now, |(last_time, _)| now.max(last_time + 1));
     let stem = format_stem(cluster, time);
-    // The cluster ID comes from the server, and becomes part of a path.
-    if parse_stem(&stem).is_none() {
-        return Err(Failure::Refused(
-            "the server has sent an invalid cluster ID".to_owned(),
-        ));
-    }
-
     let text = serde_json::to_string_pretty(current).map_err(Failure::Json)?;
     Ok(Some((stem + SUFFIX, text + "\n")))
 }

@@ -1,0 +1,155 @@
+//! `kes backup --prune`, which deletes the superseded copies that are no longer recent.
+
+use std::fs;
+use std::path::Path;
+
+use jiff::tz::Offset;
+use keswick_base::os::files;
+
+use crate::failure::Failure;
+use crate::snapshot_files::folder::{Folder, SnapshotName};
+use crate::snapshot_files::index::Index;
+use crate::terminal::output::print_labeled_error;
+
+/// Time before the newest confirmed file in which all files are kept.
+const RECENT_SECONDS: i64 = 7 * 24 * 3600;
+
+/// Prunes the files of each cluster in `path`. Passes the name of each deleted file to `report`.
+pub(super) fn run(path: &Path, mut report: impl FnMut(&str)) -> Result<(), Failure> {
+    let folder = Folder::read(path)?;
+    for newest in folder.newest_of_each_cluster() {
+        let index = Index::read(path, &newest.cluster)?;
+        for name in obsolete_files(path, folder.snapshots_of(&newest.cluster), &index)? {
+            let file = path.join(name);
+            fs::remove_file(&file).map_err(files::failed("delete", &file))?;
+            report(name);
+        }
+    }
+    Ok(())
+}
+
+/// Returns which of one cluster's `names`, newest first, may be deleted.
+fn obsolete_files<'a>(
+    folder: &Path,
+    names: impl Iterator<Item = &'a SnapshotName>,
+    index: &Index,
+) -> Result<Vec<&'a str>, Failure> {
+    let Some(confirmed) = index.confirmed.as_deref().and_then(SnapshotName::parse) else {
+        return Ok(Vec::new());
+    };
+
+    let mut obsolete = Vec::new();
+    let mut later_month = None;
+    // The next later file that stays, and whether it is known to be intact.
+    let mut next_kept = None;
+    for name in names {
+        let month = Some(month_of(name));
+        let is_last_of_month =
+            !name.state.is_kept() && std::mem::replace(&mut later_month, month) != month;
+        let Some(file) = index.files.get(&name.name) else {
+            continue;
+        };
+
+        let is_old = name.time < confirmed.time - RECENT_SECONDS;
+        if is_old
+            && file.is_superseded
+            && !name.state.is_kept()
+            && !is_last_of_month
+            && let Some((next, is_checked)) = &mut next_kept
+        {
+            let path = folder.join(*next);
+            if *is_checked || index.files[*next].is_intact(&path)? {
+                *is_checked = true;
+                obsolete.push(&*name.name);
+                continue;
+            }
+            let warning = format!(
+                "'{}' is damaged, so the copy before it stays",
+                path.display()
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+        next_kept = Some((&*name.name, false));
+    }
+    Ok(obsolete)
+}
+
+/// Returns the year and the month in `name`.
+fn month_of(name: &SnapshotName) -> (i16, i8) {
+    let time = Offset::UTC.to_datetime(jiff::Timestamp::from_second(name.time).unwrap_or_default());
+    (time.year(), time.month())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot_files::digest::DigestReader;
+    use crate::snapshot_files::index::IndexedFile;
+
+    /// Prunes a folder, and returns the deleted files. A file is given by its month and day, and by
+    /// flags: `s` is superseded, `d` is damaged, `m` is marked, `c` is confirmed, `u` has no entry.
+    fn pruned(files: &str) -> String {
+        let folder = tempfile::tempdir().expect("a folder");
+        let cluster = "a".repeat(32);
+        let mut index = Index::default();
+        for file in files.split(' ') {
+            let (day, flags) = file.split_at(4);
+            let mark = if flags.contains('m') {
+                ".unverified"
+            } else {
+                ""
+            };
+            let name = format!("kes-{cluster}-2026{day}T000000Z.snapshot{mark}");
+            let path = folder.path().join(&name);
+            fs::write(&path, day).expect("written");
+
+            let sha256 = DigestReader::open(&path)
+                .and_then(DigestReader::finish)
+                .expect("read");
+            if flags.contains('d') {
+                fs::write(&path, "junk").expect("written");
+            }
+            if flags.contains('c') {
+                index.confirmed = Some(name.clone());
+            }
+            if !flags.contains('u') {
+                index.files.insert(
+                    name,
+                    IndexedFile {
+                        sha256,
+                        content: None,
+                        is_superseded: flags.contains('s'),
+                    },
+                );
+            }
+        }
+        let text = serde_json::to_vec(&index).expect("JSON");
+        fs::write(Index::path(folder.path(), &cluster), text).expect("written");
+
+        let mut deleted = Vec::new();
+        assert!(
+            run(folder.path(), |name| deleted
+                .insert(0, name[41..45].to_owned()))
+            .is_ok()
+        );
+        let left = fs::read_dir(folder.path()).expect("a folder").count();
+        assert_eq!(left + deleted.len(), files.split(' ').count() + 1);
+        deleted.join(" ")
+    }
+
+    #[test]
+    fn only_an_old_superseded_file_before_an_intact_one_is_deleted() {
+        for (files, deleted) in [
+            ("0301s 0312s 0313s 0320c", "0301 0312"),
+            ("0101s 0102s 0201s 0202m 0301s 0320c", "0101 0301"),
+            ("0301 0302u 0303sm 0304s 0320c", "0304"),
+            ("0301s 0302s 0303d 0320c", "0301"),
+            ("0301s 0320cd", ""),
+            ("0301s 0320cu", ""),
+            ("0301s 0302c 0320", ""),
+            ("0301s 0320", ""),
+        ] {
+            assert_eq!(pruned(files), deleted, "{files}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The index of a cluster's files in a backup folder, `kes-CLUSTER.index.json`.
+//!
+//! It is the only file that the job replaces. No restore needs it, and without it nothing is
+//! pruned.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use keswick_base::os::files::{self, FileError};
+use serde::{Deserialize, Serialize};
+
+use super::digest::DigestReader;
+use crate::terminal::output::print_labeled_error;
+
+/// What the job has recorded about the files of one cluster.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Index {
+    /// Name of the newest file that a member has confirmed.
+    pub(crate) confirmed: Option<String>,
+    /// Digests of the settings on which the members must agree, at the last confirmation.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// Digests of the authorities and certificates from `kes` that the job has trusted then.
+    pub(crate) trusted: BTreeSet<String>,
+    /// The files by their names.
+    pub(crate) files: BTreeMap<String, IndexedFile>,
+}
+
+/// What is known about one copy.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct IndexedFile {
+    /// Digest of the bytes that the job has received.
+    pub(crate) sha256: String,
+    /// Digest of what a restore loads, if the member has reported it.
+    pub(crate) content: Option<String>,
+    /// Whether a member has found that a later snapshot lacks only keys that were deleted on
+    /// purpose.
+    pub(crate) is_superseded: bool,
+}
+
+impl IndexedFile {
+    /// Returns whether the file at `path` still has the received bytes.
+    pub(crate) fn is_intact(&self, path: &Path) -> Result<bool, FileError> {
+        Ok(DigestReader::open(path)?.finish()? == self.sha256)
+    }
+}
+
+impl Index {
+    pub(crate) fn path(folder: &Path, cluster: &str) -> PathBuf {
+        folder.join(format!("kes-{cluster}.index.json"))
+    }
+
+    /// Reads the index of `cluster`. A missing or damaged one counts as empty.
+    pub(crate) fn read(folder: &Path, cluster: &str) -> Result<Self, FileError> {
+        let path = Self::path(folder, cluster);
+        let content = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
+            result => result.map_err(files::failed("read", &path))?,
+        };
+
+        Ok(serde_json::from_slice(&content).unwrap_or_else(|error| {
+            let warning = format!("'{}' is damaged, and is ignored: {error}", path.display());
+            print_labeled_error("WARNING:", &warning);
+            Self::default()
+        }))
+    }
+}
