@@ -150,10 +150,14 @@ fn the_job_says_why_a_backup_is_not_complete() {
     grant(&cluster);
     let newest = until_complete(&cluster);
 
-    // A damaged copy is neither accepted nor replaced, but followed by a new snapshot.
-    cluster.succeeds(&format!("truncate -s 10 {newest}"));
-    cluster.fails(&format!("{JOB} --timeout 0s"), "differs from the member's");
-    cluster.succeeds(&format!("{JOB}; test $(stat -c %s {newest}) = 10"));
+    // A damaged copy of the right size is set aside, and fetched again.
+    cluster.succeeds(&format!(
+        "cp {newest} good; printf junk | dd of={newest} bs=1 seek=100 conv=notrunc"
+    ));
+    let printed = cluster.succeeds(&format!(
+        "{JOB} 2>&1; cmp good {newest}; ls {newest}.*.damaged"
+    ));
+    assert!(printed.contains("is damaged"), "{printed}");
 
     let future = format!("{}29990101T000000Z.snapshot", &newest[..44]);
     cluster.fails(&format!("touch {future}; {JOB}"), "in the future");
@@ -167,7 +171,7 @@ fn the_job_says_why_a_backup_is_not_complete() {
         mkdir "$1/node1/snapshots/.kes-$id.tmp"; kes access revoke app"#,
     );
     let job = format!("{JOB} --timeout 0s");
-    cluster.until_printed(&job, "lacks keys or changes of access");
+    cluster.until_printed(&job, "lacks changes from");
     cluster.until_printed(&job, "; node1: directory");
 
     cluster.succeeds(r#"sed -i '/^  snapshots:/,+1d' "$1/node1/config.yml"; kes reload"#);
@@ -241,4 +245,125 @@ fn the_job_leaves_the_reserve_of_a_node_free() {
     cluster.fails("kes backup disk/copies", "would be left on the disk");
     assert_eq!(cluster.succeeds("ls -A disk/copies"), ".gitignore\n");
     cluster.succeeds("rm disk/filler; kes backup disk/copies");
+}
+
+/// The job's unit hides the node's directory, so only the listing can tell how much the node needs.
+#[test]
+#[ignore = "needs a mount namespace"]
+fn the_job_leaves_more_space_on_the_disk_of_a_large_node() {
+    if rerun_in_namespace() {
+        return;
+    }
+    let cluster = init(1);
+    let disk = cluster.run.path("disk");
+    fs::create_dir(&disk).expect("created");
+    let _volume = Mount::tmpfs(&disk, "size=700m");
+    cluster.succeeds(
+        r#"sed -i "s|^  path: .*/node1/data.*|  path: $PWD/disk/data|" "$1/node1/config.yml""#,
+    );
+    let _server = cluster.start(1);
+    grant(&cluster);
+    cluster.succeeds("kes backup disk/copies; truncate -s 1G disk/data/db/large");
+
+    cluster.until_printed(
+        "rm -rf disk/copies; kes backup disk/copies",
+        "would be left on the disk",
+    );
+}
+
+#[test]
+fn a_quiet_cluster_adds_no_file_to_the_folder() {
+    let cluster = init(1);
+    cluster.succeeds(r#"sed -i 's/^  snapshots:/&\n    interval: 1s/' "$1/node1/config.yml""#);
+    let _server = cluster.start(1);
+    grant(&cluster);
+    cluster.succeeds("kes key create first");
+    until_complete(&cluster);
+
+    let count = |folder: &str| {
+        cluster
+            .succeeds(&format!("ls {folder}/*.snapshot"))
+            .lines()
+            .count()
+    };
+    let (copies, files) = (count("copies"), count(r#""$1"/node1/snapshots"#));
+    wait_for("further snapshots", WAIT_TIMEOUT, || {
+        cluster.succeeds(&format!("kes key dek first; {JOB}"));
+        (count(r#""$1"/node1/snapshots"#) > files + 2).then_some(())
+    });
+    assert_eq!(count("copies"), copies);
+
+    // The equal files are not fetched later either.
+    cluster.succeeds("kes key create second");
+    until_complete(&cluster);
+    assert_eq!(count("copies"), copies + 1);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn every_member_knows_of_a_silent_job_while_its_policy_exists() {
+    let cluster = init(3);
+    let mut servers = [1, 2, 3].map(|node| cluster.start(node));
+    grant(&cluster);
+    let status = |node| format!("kes cluster status -s 127.0.0.1:{}", cluster.port_of(node));
+    cluster.until_printed("kes diagnose", "would be lost with the members");
+
+    // A job that reports no copy is shown as unconfirmed.
+    cluster.succeeds(&format!(
+        "cd job-access; curl -sf --cacert servers.crt --cert client.crt --key client.key \
+         https://127.0.0.1:{}/v1/cluster/backup/list",
+        cluster.port_of(1)
+    ));
+    cluster.until_printed(&status(2), "its copy is unconfirmed");
+
+    // The time outlasts a restart of all members, and the loss of the one that the job has called.
+    cluster.succeeds(&format!("{JOB} -s 127.0.0.1:{}", cluster.port_of(3)));
+    cluster.until_printed(&status(1), "overdue: a backup job");
+    servers.iter_mut().for_each(Server::kill);
+    cluster.succeeds(r#"rm -rf "$1"/node3/{data,snapshots/*}"#);
+    let _servers = [1, 2, 3].map(|node| cluster.start(node));
+    cluster.until_printed("kes cluster replace node3 && echo replaced", "replaced");
+    for node in 1..=3 {
+        cluster.until_printed(&status(node), "overdue: a backup job");
+    }
+    cluster.until_printed("kes diagnose", "the backup is overdue");
+
+    cluster.succeeds("kes access revoke job || [ $? = 3 ]");
+    cluster.until_printed(&status(3), "Backup     a backup job");
+}
+
+#[test]
+fn the_check_and_a_restore_name_an_outdated_setting() {
+    let (cluster, _server) = single_node();
+    cluster.succeeds(&format!(
+        r#"mkdir -p safe/node1; cp "$1"/*.* safe; cp "$1"/node1/*.* safe/node1
+        kes backup --check copies --from safe
+        printf 'transit:\n  enabled: true\n' >>"$1/node1/config.yml"; kes reload; {JOB}"#
+    ));
+    cluster.fails("kes backup --check copies --from safe", "`transit.mount`");
+    cluster.succeeds(r#"kes backup --check copies --from "$1""#);
+
+    let printed = cluster.succeeds("kes init --from safe --snapshot copies new 2>&1");
+    for warning in ["`transit.mount`", "the former cluster may still run"] {
+        assert!(printed.contains(warning), "{printed}");
+    }
+}
+
+#[test]
+fn the_check_notices_a_missing_file_a_marked_file_and_a_replaced_authority() {
+    let (cluster, _server) = single_node();
+    let older = until_complete(&cluster);
+    cluster.succeeds(r#"mkdir -p safe/node1; cp "$1"/*.* safe; cp "$1"/node1/*.* safe/node1; kes key create second"#);
+    let newest = until_complete(&cluster);
+    let check = "kes backup --check copies --from safe";
+
+    cluster.succeeds(&format!("mv {newest} aside"));
+    cluster.fails(check, "lacks its newest snapshot");
+    let printed = cluster.succeeds(&format!(
+        "mv aside {newest}; mv {older}{{,.unverified}}; {check} 2>&1"
+    ));
+    assert!(printed.contains(".unverified' may have keys"), "{printed}");
+
+    cluster.succeeds("kes init other; cp other/servers.crt safe");
+    cluster.fails(check, "another certificate authority");
 }

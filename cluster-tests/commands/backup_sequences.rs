@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::backup::{JOB, grant, init, until_complete};
@@ -12,12 +13,65 @@ use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::random::rng::Rng;
 use crate::harness::random::seed::{fault_seed, number_from_env};
 use crate::harness::server::{Server, output_within};
+use crate::harness::services::moto::Moto;
 use crate::harness::wait::WAIT_TIMEOUT;
 
-const STEPS: [&str; 13] = [
-    "create", "create", "rotate", "grant", "revoke", "revoke", "kill", "replace", "member",
-    "quorum", "restore", "kill-job", "fill",
+const STEPS: [&str; 19] = [
+    "create",
+    "create",
+    "rotate",
+    "grant",
+    "revoke",
+    "revoke",
+    "kill",
+    "replace",
+    "member",
+    "quorum",
+    "restore",
+    "kill-job",
+    "fill",
+    "edit",
+    "edit",
+    "remove",
+    "old-disk",
+    "slow-bucket",
+    "prune",
 ];
+
+/// Prints everything that a restore must bring back, as a stream of JSON values.
+const WHOLE_STATE: &str = "kes key ls --deleted --json; kes identity ls --long --json
+    for key in $(kes key ls -q); do kes key info --json $key; done
+    for policy in $(kes policy ls -q); do kes policy show --json $policy; done";
+
+/// Changes that add no key material. `KEY` stands for a key.
+const EDITS: [&str; 6] = [
+    "disable KEY",
+    "enable KEY",
+    "edit --deletion-allowed false KEY",
+    "edit --deletion-allowed true --tag owner=KEY KEY",
+    "edit --description text KEY",
+    "rotate --every 90d KEY",
+];
+
+/// Removes the fields that change without a command, such as the last uses, from `value`.
+fn remove_clocks(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_clocks),
+        // The configured admin has the time of the node's start.
+        Value::Object(fields) if fields.get("admin") == Some(&Value::Bool(true)) => {
+            fields.remove("created_at");
+        }
+        Value::Object(fields) => {
+            fields.retain(|name, _| {
+                !["use", "next_", "until", "expires"]
+                    .iter()
+                    .any(|part| name.contains(part))
+            });
+            fields.values_mut().for_each(remove_clocks);
+        }
+        _ => {}
+    }
+}
 
 /// A change that the newest copy must have once the change is old enough.
 #[derive(Debug)]
@@ -49,6 +103,8 @@ struct Game {
     granted: Vec<String>,
     /// Content of each file that the folder has ever had.
     seen: BTreeMap<String, Vec<u8>>,
+    /// Keys that the cluster has lost with an old disk. Only the folder has them.
+    lost_keys: Vec<String>,
     random: Rng,
     _folder: Mount,
     cluster: NewCluster,
@@ -60,20 +116,134 @@ impl Game {
         fs::create_dir(cluster.run.path("copies")).expect("created");
         let servers = [1, 2, 3].map(|node| Some(cluster.start(node)));
         grant(&cluster);
-        cluster.succeeds("kes key create rotated");
+        cluster.succeeds("kes key create rotated edited");
 
-        let game = Self {
+        let mut game = Self {
             servers,
             is_third_removed: false,
             facts: Vec::new(),
             granted: Vec::new(),
             seen: BTreeMap::new(),
+            lost_keys: Vec::new(),
             random: Rng::new(fault_seed()),
             _folder: Mount::tmpfs(&cluster.run.path("copies"), "size=8m"),
             cluster,
         };
         until_complete(&game.cluster);
+        game.move_keys_out_and_back();
         game
+    }
+
+    /// Runs two cut-overs. They come first, because no rotated or protected key can move out.
+    fn move_keys_out_and_back(&mut self) {
+        let configs = r#""$1"/node?/config.yml"#;
+        self.cluster.succeeds(&format!(
+            r#"sed -i "s|^cluster:|keystore: {{fs: {{path: $PWD/keys}}}}\n&\n  migrate: true|" {configs}; kes reload"#
+        ));
+        for (round, direction) in [(1001, "to-keystore"), (1002, "into-cluster")] {
+            self.cluster
+                .succeeds(&format!("kes cluster migrate {direction}"));
+            let step = *self.random.pick(&["grant", "revoke"]);
+            self.play(step, round);
+            self.cluster
+                .until_printed("kes cluster migrate cut-over && echo finished", "finished");
+
+            let newest = until_complete(&self.cluster);
+            let report = self.json(&format!(
+                r#"kes backup --json --check {newest} --from "$1""#
+            ));
+            assert_eq!(
+                report["keys_elsewhere"],
+                direction == "to-keystore",
+                "{report}"
+            );
+        }
+        self.cluster
+            .succeeds(&format!("sed -i '/^keystore:/d; /^  migrate:/d' {configs}"));
+        (0..3).for_each(|node| self.kill(node));
+        self.revive();
+    }
+
+    /// Takes all disks back to a time before a key that the folder has.
+    fn use_old_disks(&mut self, name: String) {
+        self.complete_members();
+        (0..3).for_each(|node| self.kill(node));
+        self.cluster
+            .succeeds(r#"rm -rf old; mkdir old; cp -a "$1"/node? old"#);
+        self.revive();
+        self.cluster.succeeds(&format!("kes key create {name}"));
+        until_complete(&self.cluster);
+
+        (0..3).for_each(|node| self.kill(node));
+        self.cluster
+            .succeeds(r#"rm -r "$1"/node?; cp -a old/node? "$1""#);
+        self.revive();
+        self.cluster
+            .until_printed(JOB, "may have the last copy of a key");
+        self.lost_keys.push(name);
+        self.prune();
+    }
+
+    /// Lets the nodes write to a bucket that stalls. That must not extend what the job tolerates.
+    fn stall_bucket(&mut self, round: u64) {
+        self.complete_members();
+        let store = Moto::start();
+        let section = format!(
+            "s3: {{url: s3://backups/kes, endpoint: {}, credentials: {{accesskey: a, secretkey: b}}}}",
+            store.url()
+        );
+        let edit =
+            |script: &str| format!(r#"sed -i -E '{script}' "$1"/node?/config.yml; kes reload"#);
+        self.cluster
+            .succeeds(&format!("curl -sf -X PUT {}/backups", store.url()));
+        self.cluster
+            .succeeds(&edit(&format!("s|^    directory: .*|#&\\n    {section}|")));
+
+        for round in [round + 2000, round + 3000] {
+            until_complete(&self.cluster);
+            store.signal(Signal::STOP);
+            self.play("create", round);
+            self.cluster
+                .until_printed(&format!("{JOB} --timeout 0s"), "is not complete");
+            store.signal(Signal::CONT);
+            self.back_up();
+        }
+        until_complete(&self.cluster);
+        self.cluster
+            .succeeds(&edit("/^    s3: /d; s|^#(    directory: )|\\1|"));
+    }
+
+    /// Prunes the folder as if all files were old. No key may lose its last copy.
+    fn prune(&mut self) {
+        until_complete(&self.cluster);
+        self.check_folder();
+        let report = self.json(
+            r#"sed -i -E '/"confirmed"/s/-20[0-9]{2}/-2999/' copies/*.index.json; kes backup --json --prune copies"#,
+        );
+        for name in report["deleted"].as_array().expect("names") {
+            self.seen.remove(name.as_str().expect("a name"));
+        }
+        eprintln!("pruned: {report}");
+
+        let show = r#"for file in copies/*.snapshot*; do kes cluster snapshot show --key "$1/node1/root.key" $file; done"#;
+        let contents = self.cluster.succeeds(show);
+        let current = self.cluster.succeeds("kes key ls -q");
+        for name in current
+            .lines()
+            .chain(self.lost_keys.iter().map(String::as_str))
+        {
+            let mut words =
+                contents.split(|character: char| character != '-' && !character.is_alphanumeric());
+            assert!(words.any(|word| word == name), "{name} is lost");
+        }
+    }
+
+    fn whole_state(&self) -> Vec<Value> {
+        let text = self.cluster.succeeds(WHOLE_STATE);
+        let values = serde_json::Deserializer::from_str(&text).into_iter();
+        let mut values = values.collect::<Result<Vec<_>, _>>().expect("JSON");
+        values.iter_mut().for_each(remove_clocks);
+        values
     }
 
     fn play(&mut self, step: &str, round: u64) {
@@ -103,6 +273,25 @@ impl Game {
                 self.granted.push(name);
                 until_complete(&self.cluster);
             }
+            "edit" => {
+                self.revive();
+                let edit = self.random.pick(&EDITS).replace("KEY", "edited");
+                self.cluster
+                    .succeeds(&format!("kes key {edit} || [ $? = 3 ]"));
+            }
+            "remove" => {
+                self.revive();
+                self.cluster.succeeds(&format!("kes key create {name}"));
+                until_complete(&self.cluster);
+                self.cluster.succeeds(&format!("kes key rm --force {name}"));
+                if *self.random.pick(&[true, false]) {
+                    self.cluster
+                        .succeeds(&format!("kes key purge --yes --skip-member-check {name}"));
+                }
+            }
+            "old-disk" => self.use_old_disks(name),
+            "slow-bucket" => self.stall_bucket(round),
+            "prune" => self.prune(),
             "kill" => {
                 self.complete_members();
                 let node = *self.random.pick(&[0, 1, 2]);
@@ -182,10 +371,12 @@ impl Game {
         self.revive();
     }
 
-    /// Destroys all nodes with their snapshots, and restores the folder. Recent changes are lost.
+    /// Destroys all nodes with their snapshots, and restores the folder. The whole state must be back.
     fn lose_and_restore(&mut self) {
         self.complete_members();
-        let promised = self.back_up();
+        until_complete(&self.cluster);
+        self.back_up();
+        let model = self.whole_state();
         (0..3).for_each(|node| self.kill(node));
         self.cluster
             .succeeds(r#"rm -rf "$1"/node?/{data*,snapshots/*}"#);
@@ -197,7 +388,7 @@ impl Game {
 
         self.cluster
             .succeeds("kes cluster snapshot restore copies; kes cluster status --wait");
-        self.facts.retain(|(time, _)| *time < promised);
+        assert_eq!(self.whole_state(), model);
         for (_, fact) in &self.facts {
             match fact {
                 Fact::Version(name, _) => {
@@ -211,11 +402,13 @@ impl Game {
         }
     }
 
-    /// Runs the job, which must succeed. Returns the time before which it promises all changes.
-    fn back_up(&mut self) -> Instant {
+    /// Runs the job, which must succeed, and checks the changes that it promises.
+    fn back_up(&mut self) {
         let began = Instant::now();
         let report = self.json(&format!("{JOB} --json"));
         let lag = Duration::from_secs(report["lag_seconds"].as_u64().expect("seconds"));
+        // The limit is three pauses, however long the last file has taken.
+        assert!(lag.as_secs() <= 3, "{report}");
         let promised = began.checked_sub(lag).expect("a time");
 
         self.check_folder();
@@ -232,10 +425,9 @@ impl Game {
         for (_, fact) in self.facts.iter().filter(|(time, _)| *time < promised) {
             assert!(fact.is_in(&content), "{newest} lacks {fact:?}: {report}");
         }
-        promised
     }
 
-    /// Checks that each new snapshot is complete, and that no file has changed or disappeared.
+    /// Checks that each new snapshot is complete, and that no file has changed or disappeared. It may get a mark.
     fn check_folder(&mut self) {
         let names = fs::read_dir(self.cluster.run.path("copies"))
             .expect("a folder")
@@ -246,12 +438,20 @@ impl Game {
                     .into_string()
                     .expect("text")
             })
-            .filter(|name| name.starts_with("kes-"))
+            .filter(|name| name.starts_with("kes-") && !name.ends_with(".index.json"))
             .collect::<BTreeSet<_>>();
-        assert!(
-            self.seen.keys().all(|name| names.contains(name)),
-            "{names:?}"
-        );
+        self.seen = std::mem::take(&mut self.seen)
+            .into_iter()
+            .map(|(name, content)| {
+                let found = [name.clone(), format!("{name}.unverified")]
+                    .into_iter()
+                    .find(|name| names.contains(name));
+                (
+                    found.unwrap_or_else(|| panic!("{name} is missing in {names:?}")),
+                    content,
+                )
+            })
+            .collect();
 
         for name in names {
             let path = format!("copies/{name}");
@@ -277,12 +477,20 @@ fn random_backups_keep_what_they_promise() {
     }
 
     let mut game = Game::start();
-    for round in 0..number_from_env("KES_BACKUP_ROUNDS").unwrap_or(12) {
-        let step = *game.random.pick(&STEPS);
+    let rounds = number_from_env("KES_BACKUP_ROUNDS").unwrap_or(8);
+    let mut steps = (0..rounds)
+        .map(|_| *game.random.pick(&STEPS))
+        .collect::<Vec<_>>();
+    for step in ["edit", "remove", "old-disk", "slow-bucket"] {
+        let position = *game.random.pick(&(0..=steps.len()).collect::<Vec<_>>());
+        steps.insert(position, step);
+    }
+
+    for (round, step) in (0..).zip(steps) {
         eprintln!("step: {step}");
         game.play(step, round);
         game.back_up();
     }
-    until_complete(&game.cluster);
+    game.prune();
     game.lose_and_restore();
 }

@@ -102,3 +102,54 @@ fn the_playbook_restores_only_the_file_that_init_has_checked() {
     cluster.succeeds(r#"kes init --root-key "$1/node1/root.key" --snapshot good only-key"#);
     cluster.succeeds("kes cluster deploy-step --directory only-key describe-restore");
 }
+
+#[test]
+fn a_newer_cluster_with_the_same_root_key_makes_the_choice_unclear() {
+    let (cluster, server) = single_node();
+    cluster.succeeds(r#"kes cluster save-id; mkdir -p safe/node1; cp "$1"/node1/*.* safe/node1"#);
+    let newest = until_complete(&cluster);
+    let _server = lose(
+        &cluster,
+        server,
+        r#"sed -i '/^  id:/d' "$1/node1/config.yml""#,
+    );
+
+    cluster.succeeds(&format!(
+        "kes cluster snapshot merge {newest}; kes key create second"
+    ));
+    // The file of the new cluster must be from a later second.
+    cluster.until_printed(
+        "kes key rotate second; kes backup copies; kes backup --check copies --from safe",
+        "another cluster with the same root key",
+    );
+}
+
+#[test]
+fn an_audit_search_has_a_gap_before_a_restore() {
+    let (cluster, server) = single_node();
+    let _server = lose(&cluster, server, r#"rm "$1"/node1/audit*.jsonl*"#);
+    cluster.succeeds("kes cluster snapshot restore copies");
+    cluster.until_printed(
+        "kes audit search --key first --since 1d || echo failed",
+        "has begun with a restore",
+    );
+    cluster.fails(
+        "kes audit search --key first --since 1d",
+        "has begun with a restore",
+    );
+}
+
+#[test]
+fn an_admin_who_was_revoked_after_a_change_of_the_members_is_not_printed() {
+    let (cluster, server) = single_node();
+    cluster.succeeds("kes access grant alice --preset admin");
+    until_complete(&cluster);
+    // As if all members had been replaced since that record.
+    cluster.succeeds(&format!(
+        r#"sed -i -E 's/"[0-9a-f]{{16}}"/"0"/' copies/*.names.json; ({JOB}); kes access revoke alice; {JOB}"#
+    ));
+
+    let _server = lose(&cluster, server, "");
+    let printed = cluster.succeeds("kes cluster snapshot restore copies 2>&1");
+    assert!(!printed.contains("alice"), "{printed}");
+}

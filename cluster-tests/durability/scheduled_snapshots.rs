@@ -113,7 +113,7 @@ async fn the_list_has_each_file_with_its_host_and_counts_the_keys_without_a_back
         panic!("three nodes")
     };
     let list = "cluster snapshot ls";
-    first.until_printed(list, "keys without a backup: 0 of 1");
+    first.until_printed(list, "keys without a snapshot: 0 of 1");
 
     // Stop further files, and check that a restarted node knows the keys of the latest one.
     writer.stop();
@@ -125,7 +125,7 @@ async fn the_list_has_each_file_with_its_host_and_counts_the_keys_without_a_back
 
     writer.replace_in_config("interval: 10s", "interval: 1h");
     writer.start();
-    first.until_printed(list, "keys without a backup: 0 of 1");
+    first.until_printed(list, "keys without a snapshot: 0 of 1");
 
     let listing: Value =
         serde_json::from_str(&first.kes_ok(&format!("{list} --json"))).expect("JSON");
@@ -148,20 +148,20 @@ async fn the_list_has_each_file_with_its_host_and_counts_the_keys_without_a_back
     until_finding(
         first.server(),
         "snapshot_age",
-        "keys without a backup: 1 of 2",
+        "keys without a snapshot: 1 of 2",
     );
 
     first.kes_ok("cluster upgrade");
     first.kes_ok("key rotate predefined-key");
-    first.until_printed(list, "keys without a backup: 2 of 2");
+    first.until_printed(list, "keys without a snapshot: 2 of 2");
 
     first.kes_ok("cluster snapshot save saved");
-    first.until_printed(list, "keys without a backup: unknown (up to 2 of 2)");
+    first.until_printed(list, "keys without a snapshot: unknown (up to 2 of 2)");
     until_finding(first.server(), "snapshot_age", "its storage is unknown");
 
     // Another key with the same name is not in the file.
     first.kes_ok("key rm --force new");
     first.kes_ok("key create new");
     first.kes_ok("key rotate predefined-key");
-    first.until_printed(list, "keys without a backup: 2 of 2");
+    first.until_printed(list, "keys without a snapshot: 2 of 2");
 }

@@ -34,7 +34,6 @@ pub(super) fn follow(manual: &Manual) {
     assert_eq!(printed.matches("added the server").count(), 2, "{printed}");
     renew_certificates(&mut reader);
     restore(&mut reader);
-    delete_old_copies(&reader);
 }
 
 const USE_KEY: &str = "(. my-app-access/env; kes key dek my-app-key)";
@@ -71,24 +70,6 @@ fn restore(reader: &mut Reader<'_>) {
     reader.assert_works("kes cluster status --wait");
     reader.run_block(page, RESTORE);
     reader.assert_works(USE_KEY);
-}
-
-fn delete_old_copies(reader: &Reader<'_>) {
-    let kept = [
-        "kes-a-1.snapshot",
-        "kes-a-2.early.snapshot.lost-keys",
-        "kes-a-4.early.snapshot",
-        "kes-a-5.names.json",
-        "kes-b-1.early.snapshot",
-        "kes-b-2.snapshot",
-    ];
-    let listed = reader.assert_works(&format!(
-        "mkdir copies; cd copies; touch -d '9 days ago' kes-a-3.early.snapshot {}
-        touch kes-b-1.early.snapshot; {}\nls",
-        kept.join(" "),
-        reader.manual.block("operate/backup.md", "ls -r")
-    ));
-    assert_eq!(listed.lines().collect::<Vec<_>>(), kept);
 }
 
 fn encrypt_files(reader: &mut Reader<'_>) {

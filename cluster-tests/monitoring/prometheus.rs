@@ -144,6 +144,8 @@ impl MonitoredSetup {
         let disk = required_path("KES_TEST_SMALL_DISK");
         for node in &mut cluster.nodes {
             node.replace_in_config(OPS, SCRAPER);
+            // A backup job is overdue after ten of these pauses.
+            node.run.set_variable("KES_TEST_EARLY_PAUSE_SECONDS", "1");
         }
         for (index, node) in cluster.nodes.iter_mut().enumerate() {
             // Put all nodes on the small disk, because any of them may be the follower when it fills up.
@@ -271,6 +273,28 @@ impl MonitoredSetup {
             wait.retry(format!("{missing:?} do not fire, {:?} did", self.seen))
                 .await;
         }
+    }
+}
+
+/// Runs one backup job, which fails. The members notice that by themselves, and so does the job's metric.
+async fn let_the_backup_fail(stage: &mut MonitoredSetup) {
+    let node = &stage.cluster.nodes[stage.leader];
+    node.kes_ok("access grant job --preset backup");
+    let key = node.run.read("job-access/apikey");
+    let metrics = stage.textfile.to_str().expect("a path");
+    let failed = node.run.kes(
+        node.port,
+        key.trim(),
+        &["backup", "-k", "copies", "--metrics", metrics],
+    );
+    assert!(!failed.status.success(), "{failed:?}");
+
+    stage.until_firing(&["KesBackupTooOld"]).await;
+    let firing = r#"ALERTS{alertname="KesBackupTooOld",alertstate="firing"}"#;
+    let wait = Wait::up_to(LIMIT).every(Duration::from_millis(250));
+    while stage.prometheus.query(firing).len() < 4 {
+        wait.retry("the alert does not fire for three members and the job")
+            .await;
     }
 }
 
@@ -745,9 +769,7 @@ async fn every_query_has_data_and_every_alert_fires() {
     create_many_keys(&mut stage).await;
     restart_with_little_memory(&mut stage).await;
 
-    let job = format!("backup copies --metrics {}", stage.textfile.display());
-    stage.cluster.nodes[stage.leader].kes_error(&job);
-    stage.until_firing(&["KesBackupTooOld"]).await;
+    let_the_backup_fail(&mut stage).await;
 
     schedule_snapshots_without_a_directory(&mut stage);
     lose_a_root_key(&mut stage).await;

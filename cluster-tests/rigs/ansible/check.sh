@@ -373,7 +373,7 @@ restore() {
     kes access grant leaky --keys 'key-*' && kes access grant alice --preset admin && rm -r alice-access
     kes key rotate minio-default && echo last | mc pipe --quiet store/bucket/last
     new_data_key last
-    retry 240 prints 'without a backup: 0' kes cluster snapshot ls
+    retry 240 prints 'without a snapshot: 0' kes cluster snapshot ls
     kes access revoke leaky
 
     # Only the timer copies the files.

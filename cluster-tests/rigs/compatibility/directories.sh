@@ -38,7 +38,7 @@ make_archive() {
         admin access grant alice --preset admin
         admin access grant backup --preset backup
         admin cluster essential-key add minio-key
-        retry 300 mentions 'without a backup: 0' admin cluster snapshot ls
+        retry 300 mentions 'without a [a-z]*: 0' admin cluster snapshot ls
         as backup backup backup
     fi
     stop_all

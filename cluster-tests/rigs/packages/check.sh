@@ -23,7 +23,7 @@ for package in "$dist"/*.rpm; do rpm --checksig --nosignature "$package"; done
 
 step "exposure of the service, in tenths"
 mkdir -p "$work/unit"
-for unit in kes.service kes-sidecar@.service kes-backup.service; do
+for unit in kes.service kes-sidecar@.service kes-backup.service kes-backup-prune.service; do
     sed "s|^ExecStart=.*|ExecStart=/bin/true|; /^Documentation=/d" "scripts/packages/$unit" >"$work/unit/kes.service"
     systemd-analyze verify "$work/unit/kes.service"
     systemd-analyze security --offline=true --threshold=20 --no-pager "$work/unit/kes.service" | tail -1
