@@ -453,7 +453,6 @@ async fn timed_requests_to_distant_servers_are_not_hedged() {
     network.set_all(LinkMode::Slowest);
     let servers = [0, 1, 2].map(|to| format!("127.0.0.1:{}", network.port(0, to)));
     let _sidecar = start_sidecar(&cluster, &format!("--server {}", servers.join(",")));
-    cluster.succeeds("kes key create minio-default");
 
     let curl =
         "cd copy; . ./env; curl -fsS --cacert sidecar.crt --cert client.crt --key client.key";
