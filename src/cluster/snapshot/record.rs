@@ -71,8 +71,6 @@ impl BackupRecord {
             let mut written = lock(&self.0.stored).clone();
             loop {
                 self.0.changed.notified().await;
-                self.measure_disk(data).await;
-
                 let current = lock(&self.0.stored).clone();
                 // Don't log a failure: the storage reports a failing disk, and the next exchange
                 // causes another attempt.
@@ -83,6 +81,7 @@ impl BackupRecord {
         };
         let exchange = async {
             loop {
+                self.measure_disk(data).await;
                 let own = lock(&self.0.stored).jobs;
                 for times in raft.exchange_job_times(own).await {
                     self.merge_job_times(times);
@@ -113,7 +112,7 @@ impl BackupRecord {
     /// Records the `times` of a job that has called this node.
     pub(crate) fn add_job(&self, times: BackupJobTimes) {
         let before = lock(&self.0.stored).jobs;
-        if self.merge_job_times(times) != before {
+        if is_urgent(before, self.merge_job_times(times)) {
             self.0.job_reported.notify_one();
         }
     }
@@ -121,8 +120,10 @@ impl BackupRecord {
     /// Combines `other` with this node's times, and returns the result.
     pub(crate) fn merge_job_times(&self, other: BackupJobTimes) -> BackupJobTimes {
         let jobs = &mut lock(&self.0.stored).jobs;
-        *jobs = merged(*jobs, other, Timestamp::now().seconds);
-        self.0.changed.notify_one();
+        let before = std::mem::replace(jobs, merged(*jobs, other, Timestamp::now().seconds));
+        if is_urgent(before, *jobs) {
+            self.0.changed.notify_one();
+        }
         *jobs
     }
 
@@ -199,6 +200,18 @@ fn merged(one: BackupJobTimes, other: BackupJobTimes, now: i64) -> BackupJobTime
         expected_since: plausible([one.expected_since, other.expected_since]).min(),
         unreported: plausible([one.unreported, other.unreported]).max(),
     }
+}
+
+/// Returns whether a change of the times must be stored and sent at once. The report of a job that
+/// runs every minute waits for the next exchange.
+fn is_urgent(before: BackupJobTimes, after: BackupJobTimes) -> bool {
+    const USUAL_SECONDS_MAX: i64 = 120;
+
+    let is_unusual =
+        |old: Option<i64>, new| old.map(|time| time.saturating_add(USUAL_SECONDS_MAX)) < new;
+    before.expected_since != after.expected_since
+        || is_unusual(before.confirmed, after.confirmed)
+        || is_unusual(before.unreported, after.unreported)
 }
 
 fn status_at(times: BackupJobTimes, now: i64, silence_max: u64) -> BackupJobStatus {
