@@ -263,7 +263,7 @@ fn the_job_leaves_more_space_on_the_disk_of_a_large_node() {
     );
     let _server = cluster.start(1);
     grant(&cluster);
-    cluster.succeeds("kes backup disk/copies; truncate -s 1G disk/data/db/large");
+    cluster.succeeds("kes backup disk/copies; truncate -s 1G disk/data/snapshots/large");
 
     cluster.until_printed(
         "rm -rf disk/copies; kes backup disk/copies",
