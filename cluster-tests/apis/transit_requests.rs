@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::apis::transit::single_node_server;
 use crate::apis::transit_keys::edge_with_transit;
 use crate::harness::clients::certs::{api_key, encode_base64, identity};
-use crate::harness::clients::requests::post;
+use crate::harness::clients::requests::{metric, post};
 use crate::harness::clients::transit::Client;
 use crate::harness::command::diagnose::until_finding;
 use crate::harness::http::{ClientSettings, Request};
@@ -190,6 +190,23 @@ async fn an_invalid_item_fails_only_its_own_result() {
         "{}",
         response.text()
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_failed_items_of_a_batch_share_one_reload_of_their_key() {
+    let (server, client) = start().await;
+    let results = batch(&client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await;
+    let ciphertext = results[0]["ciphertext"].as_str().expect("a ciphertext");
+    let wrong_context = json!({ "ciphertext": ciphertext, "context": "YQ==" });
+    let body = json!({ "batch_input": vec![wrong_context; 500] });
+
+    let admin = ClientSettings::named(server.port, "admin");
+    let calls = async || metric(&admin, "kes_keystore_requests").await;
+    let before = calls().await;
+    let response = client.send("POST", "transit/decrypt/k", &body).await;
+    assert_eq!(response.status, 400);
+    // The server's own probes are calls too.
+    assert!(calls().await - before < 20.0);
 }
 
 async fn assert_only_the_invalid_item_fails(server: &Server, client: &Client) {

@@ -15,6 +15,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::{Either, Ready, ready};
@@ -33,14 +34,10 @@ use crate::cache::{CachedKey, LoadError};
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
+use crate::limits::NO_VERSION;
 use crate::operation::{Generate, KeyRequest, Operation};
 use crate::permission::Permission;
 use crate::without_quorum::to_retryable_error;
-
-/// A version number that no key has. A cluster node that lacks a requested version catches up with
-/// the leader and reads the key again, so requesting this one yields the latest state. Other
-/// keystores have no versions, and ignore the number.
-pub(crate) const NO_VERSION: u32 = u32::MAX;
 
 /// Operations that count as using a key. Each operation's index is its bit position in the key's
 /// last-use record.
@@ -110,6 +107,8 @@ struct KeyUse<'a> {
     version: u32,
     /// Identity of the client, or `None` if this server uses the key for itself.
     client: Option<&'a Identity>,
+    /// When the client's request arrived, or `None` if there is no client.
+    received: Option<Instant>,
 }
 
 impl KeyUse<'_> {
@@ -154,6 +153,7 @@ impl Keys {
             name: permission.target,
             version: request.version(),
             client: Some(permission.identity()),
+            received: Some(permission.request.info.received),
         };
 
         let client_request = permission.request;
@@ -179,6 +179,7 @@ impl Keys {
             name,
             version: FIRST_VERSION,
             client: None,
+            received: None,
         };
         self.use_cached_or_load(key_use, request, || self.own_key_without_quorum(name))
             .await
@@ -197,6 +198,7 @@ impl Keys {
             name,
             version: FIRST_VERSION,
             client: None,
+            received: None,
         };
         let request = Generate {
             context: Vec::new(),
@@ -332,7 +334,7 @@ impl Keys {
         let request = Arc::new(request);
         let cached = self
             .cache
-            .load_version(key_use.name, key_use.version)
+            .load_version(key_use.name, key_use.version, key_use.received)
             .await?;
         match self.run_with(&cached, key_use, &request).await {
             Ok(output) => return Ok(output),
@@ -341,7 +343,7 @@ impl Keys {
             Err(_) => {}
         }
 
-        let latest = self.reload_key(key_use.name).await?;
+        let latest = self.reload_key(key_use.name, key_use.received).await?;
         match self.run_with(&latest, key_use, &request).await {
             Err(error) if !self.is_definitive(&*request, &error) => {
                 Err(self.retryable_if_store_is_incomplete(error))
@@ -350,10 +352,14 @@ impl Keys {
         }
     }
 
-    /// Reads the latest state of the key `name` from a cluster, bypassing the cache. For any other
-    /// keystore, returns the cached key.
-    pub(crate) async fn reload_key(&self, name: KeyName<'_>) -> Result<Arc<CachedKey>, LoadError> {
-        self.cache.load_version(name, NO_VERSION).await
+    /// Returns the key `name` with all changes that a cluster has acknowledged before a request was
+    /// `received`, or else before now. For any other keystore, returns the cached key.
+    pub(crate) async fn reload_key(
+        &self,
+        name: KeyName<'_>,
+        received: Option<Instant>,
+    ) -> Result<Arc<CachedKey>, LoadError> {
+        self.cache.load_version(name, NO_VERSION, received).await
     }
 
     /// Runs `call`, which forwards `operation` to the central server, and counts the use.

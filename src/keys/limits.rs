@@ -15,3 +15,8 @@ pub(crate) const STORE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between unscheduled keystore probes. One is triggered when a call's result
 /// contradicts the known keystore status.
 pub(crate) const STORE_REPROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// A version number that no key has. A cluster node that lacks a requested version catches up with
+/// the leader and reads the key again, so requesting this one yields the latest state. Other
+/// keystores have no versions, and ignore the number.
+pub(crate) const NO_VERSION: u32 = u32::MAX;

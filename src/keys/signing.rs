@@ -125,7 +125,8 @@ impl Keys {
             // A full queue has nothing to do with the key, so a reload wouldn't help.
             Err(KeyError::Overloaded) => return Err(KeyError::Overloaded),
             Err(_) => {
-                cached = Box::pin(self.reload_key(name)).await?;
+                let received = Some(permission.request.info.received);
+                cached = Box::pin(self.reload_key(name, received)).await?;
                 run(&cached, &request, options, work)
                     .await
                     .map_err(|error| self.retryable_if_store_is_incomplete(error))?

@@ -21,7 +21,7 @@ use crate::changes::ChangeRequest;
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
-use crate::key_use::NO_VERSION;
+use crate::limits::NO_VERSION;
 use crate::operation::{ImportFromVault, Operation};
 use crate::permission::Permission;
 

@@ -55,6 +55,17 @@ pub trait VersionedStore: KeyStore {
     /// Any error of [`KeyStore::get`].
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey>;
 
+    /// Waits until this node has all acknowledged changes, and returns the index of the last log
+    /// entry that it has applied. No key changes while that index stays the same. Returns `None`
+    /// instead of a future if keys can also change without a log entry.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] if the cluster has no quorum.
+    fn catch_up(&self) -> Option<StoreFuture<'_, u64>> {
+        None
+    }
+
     /// Reads this node's own, possibly outdated copy of the key `name`, if the node has lost its
     /// quorum and is in the phase `decrypt only`. Returns `None` in any other phase. Never waits,
     /// and fails only with [`StoreError::Unavailable`].

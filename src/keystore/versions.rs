@@ -60,9 +60,10 @@ pub fn not_restorable(reason: &str) -> StoreError {
 }
 
 /// Returns the error for rotating a key that already has the maximum number of versions.
-pub fn too_many_versions(store: &'static str, limit: u32) -> StoreError {
-    let reason = format!("the key has {limit} versions, which is the limit");
-    unsupported(store, reason)
+pub fn too_many_versions(limit: u32) -> StoreError {
+    StoreError::LimitReached(format!(
+        "the key has {limit} versions, which is the limit; create a new key"
+    ))
 }
 
 /// State of a key version, which determines the operations it may be used for.

@@ -420,6 +420,13 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         })
     }
 
+    fn catch_up(&self) -> Option<StoreFuture<'_, u64>> {
+        Some(Box::pin(async {
+            self.raft.read_barrier().await.map_err(unavailable)?;
+            Ok(self.raft.applied_index())
+        }))
+    }
+
     /// Fails with a retryable error while the cluster may lack keys: after a takeover, until the
     /// data of the lost site is merged.
     fn check_complete(&self) -> Result<(), StoreError> {

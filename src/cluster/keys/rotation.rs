@@ -133,7 +133,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 .await?;
             let number = next.number;
             if number > next.number_max {
-                return Err(too_many_versions(CLUSTER_STORE, next.number_max));
+                return Err(too_many_versions(next.number_max));
             }
             check_memory(&self.raft).await?;
 

@@ -1,7 +1,8 @@
 //! One cached key.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -32,6 +33,17 @@ pub struct CachedKey {
     /// Tracks which key uses were already recorded, so that each operation is recorded only once
     /// per key version and hour.
     marks: VersionLastUses,
+    /// The latest confirmation, if any. Only requests that fail with this key take the lock.
+    confirmation: Mutex<Option<Confirmation>>,
+}
+
+/// Shows that a copy of a key had all changes that were acknowledged before some time.
+#[derive(Clone, Copy)]
+pub(super) struct Confirmation {
+    /// When the confirming load began.
+    pub(super) began: Instant,
+    /// Index of the last entry in the cluster's log at that load, if it is known.
+    pub(super) log_index: Option<u64>,
 }
 
 /// One *usage mark* for each key version. A mark packs the hour of the last recorded use and the
@@ -70,6 +82,7 @@ impl CachedKey {
             key,
             generation,
             used: AtomicBool::new(true),
+            confirmation: Mutex::default(),
         }
     }
 
@@ -95,6 +108,14 @@ impl CachedKey {
             AnyKey::Signing(_) => (later + 1) * SIGNING_VERSION_BYTES,
         };
         size_of::<Self>() + KEY_HEAP_BYTES + versions
+    }
+
+    /// Locks the latest confirmation of this copy.
+    pub(super) fn confirmation(&self) -> MutexGuard<'_, Option<Confirmation>> {
+        // Poisoning is harmless, because the value is always replaced as a whole.
+        self.confirmation
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn generation(&self) -> u64 {

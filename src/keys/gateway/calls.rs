@@ -13,7 +13,7 @@ use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::unavailable::cluster_unavailable;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
-use keswick_keystore::{Freshness, Page, StoreError};
+use keswick_keystore::{Extension, Freshness, Page, StoreError};
 use keswick_state_machine::AliasTarget;
 use keswick_telemetry::request::with_current_request;
 use keswick_telemetry::traces::child_span;
@@ -87,6 +87,24 @@ impl KeystoreHandle {
             Err(StoreError::NotFound) if is_pending => Err(KeyIsPending.into()),
             result => result,
         }
+    }
+
+    /// Calls [`VersionedStore::catch_up`](keswick_keystore::VersionedStore::catch_up) on the given
+    /// keystore.
+    pub(crate) async fn catch_up(
+        &self,
+        current: Arc<CurrentStore>,
+    ) -> Result<Option<u64>, StoreError> {
+        let Extension::Versioned(store) = current.store.extension() else {
+            return Ok(None);
+        };
+        let Some(call) = store.catch_up() else {
+            return Ok(None);
+        };
+
+        let span = keystore_span("catch up", None);
+        let result = self.run(StoreCall::Get, &current.health, span, call).await;
+        result.map(Some)
     }
 
     /// Lists key names with [`KeyStore::list`](keswick_keystore::KeyStore::list).

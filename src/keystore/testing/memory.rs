@@ -101,7 +101,7 @@ impl MemoryStore {
         let latest = key.later.last().map_or(FIRST_VERSION, |last| last.number);
         let number = latest.saturating_add(1);
         if number > KEY_VERSIONS_MAX {
-            return Err(too_many_versions(KIND, KEY_VERSIONS_MAX));
+            return Err(too_many_versions(KEY_VERSIONS_MAX));
         }
         key.later.push(StoredVersion {
             number,

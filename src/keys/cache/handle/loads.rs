@@ -7,6 +7,7 @@
 //! replaced or all cached keys are invalidated.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::tasks::task;
@@ -18,10 +19,10 @@ use tokio::sync::watch;
 use tracing::Instrument;
 
 use super::{KeyCache, LoadError, SHORT_NAME};
-use crate::cache::entry::CachedKey;
+use crate::cache::entry::{CachedKey, Confirmation};
 use crate::cache::in_flight::{LoadResult, LoadResultReceiver};
 use crate::gateway::CurrentStore;
-use crate::limits::KEY_LOADS_MAX;
+use crate::limits::{KEY_LOADS_MAX, NO_VERSION};
 
 /// A key load ended without a result.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -55,6 +56,9 @@ impl KeyCache {
     /// Returns the key `name` like [`Self::load`], but reloads it if it lacks version `wanted`. If
     /// the result still lacks that version, the version doesn't exist.
     ///
+    /// `received` is when the client's request arrived. A copy that has been confirmed since then
+    /// is not reloaded, so the items of a batch share one reload.
+    ///
     /// # Errors
     ///
     /// The same errors as [`Self::load`].
@@ -62,11 +66,13 @@ impl KeyCache {
         &self,
         name: KeyName<'_>,
         wanted: u32,
+        received: Option<Instant>,
     ) -> Result<Arc<CachedKey>, LoadError> {
         // Do a normal load first, so that the key is cached for other requests even if loading the
         // wanted version fails.
         let key = self.load_with(name, FIRST_VERSION).await?;
-        if key.key().has_version(wanted) {
+        let is_confirmed = |received| key.confirmation().is_some_and(|last| last.began > received);
+        if key.key().has_version(wanted) || received.is_some_and(is_confirmed) {
             Ok(key)
         } else {
             self.load_with(name, wanted).await
@@ -153,12 +159,38 @@ impl KeyCache {
         name: KeyName<'_>,
         wanted: u32,
     ) -> LoadResult {
+        let gateway = &self.shared.gateway;
         let generation = current.generation();
-        let stored = self.shared.gateway.get_from(current, name, wanted).await?;
-        match stored.decode_any() {
-            Ok(key) => Ok(Arc::new(CachedKey::new(key, generation))),
-            Err(error) => Err(LoadError::Corrupt(Arc::new(error))),
+        let began = Instant::now();
+        let log_index = match wanted {
+            NO_VERSION => gateway.catch_up(Arc::clone(&current)).await?,
+            _ => None,
+        };
+
+        // Keep the cached key if the cluster hasn't changed, because decrypting many versions is
+        // slow.
+        let is_unchanged = |key: &Arc<CachedKey>| {
+            let confirmed_index = key.confirmation().and_then(|last| last.log_index);
+            key.generation() == generation && confirmed_index == log_index
+        };
+        let cached = log_index.and_then(|_| self.shared.with_usable(name.as_str(), Arc::clone));
+        let key = if let Some(key) = cached.filter(is_unchanged) {
+            key
+        } else {
+            // A node that has caught up has the latest state in its own copy.
+            let version = log_index.map_or(wanted, |_| FIRST_VERSION);
+            let stored = gateway.get_from(current, name, version).await?;
+            let key = stored
+                .decode_any()
+                .map_err(|error| LoadError::Corrupt(Arc::new(error)))?;
+            Arc::new(CachedKey::new(key, generation))
+        };
+
+        // The result lacks the wanted version only if it is the latest state.
+        if !key.key().has_version(wanted) {
+            *key.confirmation() = Some(Confirmation { began, log_index });
         }
+        Ok(key)
     }
 }
 

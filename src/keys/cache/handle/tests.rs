@@ -430,13 +430,19 @@ async fn a_key_is_reloaded_if_it_lacks_the_requested_version() {
     assert_eq!(added.expect("rotated"), 2);
     let key = cache.load(name("key")).await.expect("a key");
     assert!(!key.key().has_version(2), "the cached key has no version 2");
-    let key = cache.load_version(name("key"), 2).await.expect("a key");
+    let key = cache
+        .load_version(name("key"), 2, None)
+        .await
+        .expect("a key");
     assert!(key.key().has_version(2));
     assert_eq!(
         cache.with_cached(name("key"), |key| key.key().has_version(2)),
         Some(true)
     );
-    let key = cache.load_version(name("key"), 3).await.expect("a key");
+    let key = cache
+        .load_version(name("key"), 3, None)
+        .await
+        .expect("a key");
     assert!(!key.key().has_version(3), "version 3 does not exist");
 }
 
@@ -470,7 +476,7 @@ async fn the_new_version_is_used_immediately_after_a_rotation() {
 async fn a_keystore_without_versions_is_queried_once() {
     let (store, cache) = with_key().await;
     for wanted in [2, 3, u32::MAX] {
-        let key = cache.load_version(name("key"), wanted).await;
+        let key = cache.load_version(name("key"), wanted, None).await;
         assert!(!key.expect("a key").key().has_version(wanted));
     }
     assert_eq!(store.calls(Operation::Get), 1);
