@@ -18,21 +18,21 @@ pub struct ImplicitClusterGrant {
 
 /// Returns the wildcard rules of `policy` that implicitly allow cluster-only routes.
 pub fn implied_permissions(policy: &Policy) -> Vec<ImplicitClusterGrant> {
-    let unmentioned_routes = || {
-        ROUTES
-            .iter()
-            .filter(|route| {
-                route.clustered && route.access == Access::Authorized && route.method != "GET"
-            })
-            .filter(|route| !has_explicit_rule(policy, route))
-    };
+    let unmentioned_routes = ROUTES
+        .iter()
+        .filter(|route| {
+            route.clustered && route.access == Access::Authorized && route.method != "GET"
+        })
+        .filter(|route| !has_explicit_rule(policy, route))
+        .collect::<Vec<_>>();
 
     policy
         .allow()
         .iter()
         .map(|pattern| ImplicitClusterGrant {
             pattern: pattern.as_str().to_owned(),
-            routes: unmentioned_routes()
+            routes: unmentioned_routes
+                .iter()
                 .map(|route| route.path)
                 .filter(|path| covers(pattern.as_str(), path))
                 .collect(),
@@ -171,5 +171,15 @@ mod tests {
                 .collect();
             assert_eq!(found, implied, "{allow:?} {deny:?}");
         }
+    }
+
+    #[test]
+    fn timed_a_large_policy_takes_linear_time() {
+        let rules = (0..20_000).map(|number| format!("/v1/key/decrypt/{number}"));
+        let policy = Policy::new(rules, []);
+
+        let started = std::time::Instant::now();
+        assert_eq!(implied_permissions(&policy), []);
+        assert!(started.elapsed().as_secs() < 2);
     }
 }

@@ -75,8 +75,9 @@ const PATH_SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
-/// Default size limit of a response body, in bytes.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Default size limit of a response body, in bytes. It must fit the listings that have no pages,
+/// and the largest policy of a configuration file.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Size limit for the `/version` response body, in bytes.
 const VERSION_BYTES_MAX: usize = 1 << 10;
 

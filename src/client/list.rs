@@ -14,8 +14,6 @@ use crate::{Client, NameKind, RESPONSE_BYTES_MAX, path};
 
 /// Maximum total number of names in a listing.
 const NAMES_MAX: usize = 2_000_000;
-/// Maximum size in bytes of an NDJSON listing from an older server, which doesn't paginate.
-const NDJSON_BYTES_MAX: usize = 64 << 20;
 
 type ParsePage = fn(&[u8]) -> Result<KeyList, serde_json::Error>;
 
@@ -147,11 +145,10 @@ impl Client {
         let call = Call::new(Method::GET, path);
         let mut response = self.send(&call).await?.into_success().await?;
 
-        if response.content_type() == "application/x-ndjson" {
-            return parse_ndjson_listing(&response.read(NDJSON_BYTES_MAX).await?);
-        }
-
         let body = response.read(RESPONSE_BYTES_MAX).await?;
+        if response.content_type() == "application/x-ndjson" {
+            return parse_ndjson_listing(&body);
+        }
         parse(&body).map_err(|error| ClientError::from_json(&error, &body))
     }
 }

@@ -583,7 +583,10 @@ async fn redirects_cannot_change_the_origin_or_the_method() {
 async fn responses_have_a_size_limit() {
     let server = Server::start(|_, request| match request.line.as_str() {
         "GET /version" => json(200, &format!("{{\"version\":\"{}\"}}", "v".repeat(1024))),
-        _ => json(200, &format!("{{\"names\":[\"{}\"]}}", "n".repeat(1 << 20))),
+        _ => json(
+            200,
+            &format!("{{\"names\":[\"{}\"]}}", "n".repeat(64 << 20)),
+        ),
     })
     .await;
     let (client, _) = client(&[&server]);
@@ -597,7 +600,7 @@ async fn responses_have_a_size_limit() {
     );
     assert_eq!(
         limit_of(client.list_keys("x").await.expect_err("too large")),
-        1 << 20
+        64 << 20
     );
 }
 

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use serde::Serialize;
 
@@ -19,7 +18,7 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::identity::assignments;
-use crate::terminal::output::{Output, Style};
+use crate::terminal::output::Output;
 
 /// One application, in the form of the JSON output.
 #[derive(Default, Serialize)]
@@ -54,52 +53,17 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
         return output.print_json(&applications, true);
     }
 
-    let names = ["Application", "Preset", "Keys", "Identities", "Login roles"];
-    let header = names.map(str::to_owned);
-    let join_or_dash = |items: &[String]| {
-        if items.is_empty() {
-            "-".to_owned()
-        } else {
-            items.join(",")
-        }
-    };
-    let rows = applications
-        .iter()
-        .map(|application| {
-            [
-                application.name.clone(),
-                application.preset.unwrap_or("(no policy)").to_owned(),
-                join_or_dash(&[&application.keys[..], &application.kv].concat()),
-                application.identities.len().to_string(),
-                join_or_dash(&application.login_roles),
-            ]
-        })
-        .collect::<Vec<_>>();
-
-    let widths = [0, 1, 2, 3, 4].map(|column| {
-        rows.iter()
-            .chain([&header])
-            .map(|row| row[column].len())
-            .fold(0, usize::max)
+    let rows = applications.iter().map(|application| {
+        [
+            application.name.clone(),
+            application.preset.unwrap_or("(no policy)").to_owned(),
+            [&application.keys[..], &application.kv].concat().join(","),
+            application.identities.len().to_string(),
+            application.login_roles.join(","),
+        ]
     });
-    let format_row = |row: &[String; 5]| {
-        let cells = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:width$}  "))
-            .collect::<String>();
-        escape_for_display(cells.trim_end()).into_owned()
-    };
-
-    let lines = rows
-        .iter()
-        .map(|row| format_row(row) + "\n")
-        .collect::<String>();
-    let table = format!(
-        "{}\n{lines}",
-        output.paint(Style::UNDERLINE, &format_row(&header))
-    );
-    output.print(&output.fit_table(table, names, &rows))
+    let header = ["Application", "Preset", "Keys", "Identities", "Login roles"];
+    output.print(&output.table(header, rows))
 }
 
 /// Returns all applications, followed by the named admins. Both are sorted by name.
