@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
+use std::path::Path;
 
 /// Returns the first `bytes_max` bytes of `text`, or fewer if that would split a character.
 pub fn truncate(text: &str, bytes_max: usize) -> &str {
@@ -31,6 +32,11 @@ pub fn escape_for_display(text: &str) -> Cow<'_, str> {
         // Writing to a String cannot fail.
         let _ = write!(out, "{}", char.escape_unicode());
     })
+}
+
+/// Returns `path` with control and invisible characters escaped.
+pub fn escape_path(path: &Path) -> String {
+    escape_for_display(&path.to_string_lossy()).into_owned()
 }
 
 /// Returns `text` with control and invisible characters escaped, except for newlines and tabs.

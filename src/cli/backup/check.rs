@@ -5,6 +5,7 @@ use std::path::Path;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretString;
+use keswick_base::text::printable::escape_path;
 use keswick_cluster::scheduled_snapshot_time;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_node::{RootKeyFile, open_snapshot_file};
@@ -119,7 +120,7 @@ fn report(args: &BackupArgs, snapshot: &Path, state: &State) -> Result<(), Failu
 
     output.print(&format!(
         "Opened '{}'\n  Age        {}\n  Keys       {}\n  Policies   {}\n  Identities {}\n",
-        snapshot.display(),
+        escape_path(snapshot),
         age.map_or_else(|| "unknown".to_owned(), uptime),
         counts.keys,
         counts.policies,

@@ -20,6 +20,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::os::files;
 use keswick_base::os::output_file::{IfExists, OutputFile, PUBLIC};
 use keswick_base::text::duration::display_seconds;
+use keswick_base::text::printable::escape_path;
 use serde_json::json;
 
 use self::args::BackupArgs;
@@ -118,7 +119,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
         };
         output.print(&format!(
             "'{}' has all changes of the cluster{missing}.\n",
-            newest.display()
+            escape_path(&newest)
         ))?;
     }
 

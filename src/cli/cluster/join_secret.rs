@@ -2,6 +2,7 @@
 //! other.
 
 use keswick_base::os::files;
+use keswick_base::text::printable::escape_path;
 use keswick_crypto::at_rest::JoinSecret;
 use zeroize::Zeroizing;
 
@@ -30,7 +31,7 @@ pub(super) fn create(args: &JoinSecretNewArgs) -> Result<(), Failure> {
     if output.terminal {
         output.print(&format!(
             "The join secret is stored at: {}\n",
-            path.display()
+            escape_path(path)
         ))?;
     }
     Ok(())

@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keswick_base::text::printable::escape_path;
 use keswick_client::Client;
 use keswick_node::data_directory::LockedDirectory;
 use keswick_wire::cluster::ClusterHealth;
@@ -52,13 +53,13 @@ pub(super) async fn run(
 
     match result {
         Err(reason) if if_removed => {
-            print_stderr(&format!("kept '{}': {reason}\n", path.display()));
+            print_stderr(&format!("kept '{}': {reason}\n", escape_path(path)));
             Ok(None)
         }
         Err(reason) => Err(Failure::Refused(reason)),
         Ok(new_path) => {
-            let path = path.display();
-            let target = new_path.display();
+            let path = escape_path(path);
+            let target = escape_path(&new_path);
             print_stderr(&format!(
                 "moved '{path}', the data of a removed member, to '{target}'\n"
             ));

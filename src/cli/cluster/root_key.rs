@@ -8,6 +8,7 @@ use std::path::Path;
 
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::printable::escape_path;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
 use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
@@ -167,7 +168,7 @@ pub(super) fn print_wrapped(
     if output.terminal {
         output.print(&format!(
             "Stored at: {}. Copy it to every node as its root key.\n",
-            path.display()
+            escape_path(path)
         ))?;
     }
     Ok(())
@@ -187,7 +188,7 @@ fn write_key_file(
     let text = if output.terminal {
         format!(
             "The root key is stored at: {}\n\n{}",
-            path.display(),
+            escape_path(path),
             advice.in_file
         )
     } else {

@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use keswick_base::os::system;
 use keswick_base::stored_name::StoredName;
+use keswick_base::text::printable::escape_path;
 use keswick_client::{Client, SavedSnapshot};
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::node_config::NodeConfig;
@@ -80,7 +81,7 @@ pub(super) async fn save(
     Ok(format!(
         "Saved {} to '{}'\n{}",
         size(saved.bytes),
-        path.display(),
+        escape_path(path),
         counts.unwrap_or_default()
     ))
 }
@@ -215,7 +216,7 @@ pub(super) async fn restore(
     Ok(format!(
         "Restored '{}'\n{}{follow_up_advice}Restart the object stores that use this cluster, if \
          there are any.\n",
-        path.display(),
+        escape_path(path),
         rows(output, &counts)
     ))
 }
@@ -283,7 +284,7 @@ pub(super) fn merge_text(
         ("Conflicts", format_key_names(&summary.conflicts)),
         ("Same", summary.same.to_string()),
     ];
-    format!("{verb} '{}'\n{}", path.display(), rows(output, &counts))
+    format!("{verb} '{}'\n{}", escape_path(path), rows(output, &counts))
 }
 
 /// Formats a stored `name` for display. Keys and the secrets of the key-value API (KV) share one

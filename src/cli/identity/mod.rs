@@ -20,6 +20,7 @@ use std::time::Duration;
 use keswick_base::identity::Identity;
 use keswick_base::os::files::{self, FileError};
 use keswick_base::secret::SecretString;
+use keswick_base::text::printable::escape_path;
 use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::user_input;
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
@@ -443,15 +444,18 @@ fn identity_new_text(output: &Output, key: &ApiKey, files: Option<&KeyPairFiles<
         text.push_str(&format!(
             "The generated TLS private key is stored at: {}\n\
              The generated TLS certificate is stored at: {}\n\n",
-            key.display(),
-            cert.display()
+            escape_path(key),
+            escape_path(cert)
         ));
     }
 
     text.push_str("The identity can be computed again via:\n\n");
     text.push_str(&format!("    kes identity of {}\n", key.expose()));
     match files {
-        Some(files) => text.push_str(&format!("    kes identity of {}\n", files.cert.display())),
+        Some(files) => text.push_str(&format!(
+            "    kes identity of {}\n",
+            escape_path(files.cert)
+        )),
         None => text.push('\n'),
     }
     text

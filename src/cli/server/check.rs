@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use keswick_base::text::printable::escape_path;
 use keswick_node::{NodeError, check, harden, run_system};
 
 use crate::args::ServerArgs;
@@ -43,7 +44,7 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
         print_labeled_error("Warning:", warning);
     }
 
-    let mut text = format!("A server can start with '{}'\n", path.display());
+    let mut text = format!("A server can start with '{}'\n", escape_path(path));
     for item in &findings.unchecked {
         text.push_str(&format!("Not checked: {item}\n"));
     }

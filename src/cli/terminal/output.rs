@@ -371,7 +371,7 @@ pub(crate) fn is_interactive_session() -> bool {
 /// Reports a successful change in an interactive session. For compatibility, scripts get no output.
 pub(crate) fn print_confirmation(line: &str) {
     if is_interactive_session() {
-        print_stderr(&format!("{line}\n"));
+        print_stderr(&format!("{}\n", escape_lines_for_display(line)));
     }
 }
 

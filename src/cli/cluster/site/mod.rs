@@ -18,6 +18,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use keswick_base::text::printable::escape_lines_for_display;
 use keswick_client::Client;
 use keswick_config::{self as config, ClusterConfig};
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus};
@@ -95,7 +96,7 @@ impl PlanFlags {
 }
 
 fn print_line(line: &str) -> Result<(), Failure> {
-    print_text(&format!("{line}\n"))
+    print_text(&format!("{}\n", escape_lines_for_display(line)))
 }
 
 /// Prints `text` for the operator. With `--json`, standard output is kept for the result, so the
