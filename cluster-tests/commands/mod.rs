@@ -19,6 +19,7 @@ mod habits;
 mod hosts;
 mod http_proxy;
 mod input_and_output;
+mod machine_limits;
 mod many_keys;
 mod member_sequences;
 mod migrate_command;

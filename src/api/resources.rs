@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::disk_budget::DiskBudget;
-use keswick_base::os::device::device_of;
 use keswick_base::os::system;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
@@ -52,14 +51,13 @@ pub struct ResourceFacts {
 }
 
 impl Folder {
-    /// Measures the folder. `data_device` is the device of the data directory, if there is one.
+    /// Measures the folder, which `shares_data_disk` with [`Self::data_directory`] or not.
     /// Returns `None` if the folder is missing, or its file system reports no size. Blocks.
-    pub fn measure(&self, data_device: Option<u64>) -> Option<FolderFacts> {
+    pub fn measure(&self, shares_data_disk: bool) -> Option<FolderFacts> {
         let disk = system::disk_space(&self.path).ok();
         let disk = disk.filter(|disk| disk.total_bytes > 0)?;
 
         let tenth = disk.total_bytes / 10;
-        let shares_data_disk = Some(device_of(&self.path)?) == data_device;
         let minimum = match &self.data_directory {
             Some(data) if shares_data_disk => DiskBudget::of(data).snapshot_warning_bytes(),
             _ => self.free_bytes_min,
@@ -69,6 +67,7 @@ impl Folder {
             path: self.path.display().to_string(),
             free_bytes: disk.free_bytes,
             low_bytes: tenth.min(self.free_bytes_enough).max(minimum),
+            lacks_inodes: disk.lacks_inodes,
             unresponsive: false,
         })
     }

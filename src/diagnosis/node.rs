@@ -7,7 +7,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::disk_budget::warning_bytes;
 use keswick_base::limits::{PAUSES_REPORTED_FROM, SLOW_FSYNC};
 use keswick_base::text::duration::display_seconds;
-use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage, WRAP_OR_REMOVE_SERVICE};
+use keswick_wire::diagnosis::{MemberFacts, NO_INODES, NodeReport, Usage, WRAP_OR_REMOVE_SERVICE};
 
 use crate::finding::Finding;
 use crate::finding::Severity::{Critical, Note, Warning};
@@ -361,6 +361,12 @@ pub(crate) fn free_space(facts: &MemberFacts) -> String {
 
 fn disk_space(report: &NodeReport) -> Option<Finding> {
     let facts = report.cluster.as_ref()?;
+    if facts.lacks_inodes {
+        let message = format!("{} {NO_INODES}", facts.directory);
+        let action = "delete other files on that disk; the node can't start without inodes";
+        return Some(Finding::new(Warning, "disk_space", message, action));
+    }
+
     // Below `needed_bytes`, the node is not ready, and `readiness` reports the full disk.
     let low_range = facts.needed_bytes..warning_bytes(facts.needed_bytes);
     let action = "free space; see 'KesDiskFillingUp' in repair/alerts.md";

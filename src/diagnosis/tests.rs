@@ -519,6 +519,7 @@ fn kept_snapshots_are_a_note_until_space_is_short() {
                 path: String::new(),
                 free_bytes,
                 low_bytes: 2,
+                lacks_inodes: false,
                 unresponsive: false,
             });
         });

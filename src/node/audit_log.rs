@@ -15,7 +15,7 @@ use keswick_access::audit::{
 };
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::os::atomic_file::parent_of;
-use keswick_base::os::device::device_of;
+use keswick_base::os::device::share_space;
 use keswick_base::os::system;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::task;
@@ -171,7 +171,7 @@ fn lock_log(settings: &mut AuditLogSettings, data: Option<&Path>) -> LogLocation
         // If the audit log shares a disk with the data directory, it must leave free space for the
         // cluster's data. `neighbor` makes it do so.
         Some(data) => {
-            let is_same_disk = device_of(data) == device_of(&location.path);
+            let is_same_disk = share_space(data, &location.path);
             settings.file.neighbor = is_same_disk.then(|| data.to_owned());
         }
         // Without a data directory, the run marker is next to the log.

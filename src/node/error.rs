@@ -20,6 +20,7 @@ use keswick_keystore::replacement::KeystoreMismatch;
 use keswick_raft::RecoveryError;
 use keswick_storage::OpenError;
 use keswick_telemetry::otlp::ExportSettingsError;
+use keswick_wire::diagnosis::NO_INODES;
 
 /// Reason why a node can't start or can't reload its configuration.
 #[derive(Debug, thiserror::Error)]
@@ -91,6 +92,9 @@ pub enum NodeError {
     /// The data directory can't be opened, because its disk is full.
     #[error("cluster: {0}")]
     DiskFull(Box<OpenError>),
+    /// The data directory can't be opened, because its disk can't take more files.
+    #[error("cluster: {0}; the directory {NO_INODES}")]
+    NoInodes(Box<OpenError>),
     /// A migration has marked the keystore as unusable: it has not received all keys yet, or its
     /// keys have moved to another keystore.
     #[error("keystore: {0}")]
@@ -188,6 +192,7 @@ impl NodeError {
         match self {
             Self::KeystoreUnavailable(_)
             | Self::DiskFull(_)
+            | Self::NoInodes(_)
             | Self::PredefinedKey(EnsureKeysError {
                 cause: EnsureKeyCause::NoAnswer,
                 ..

@@ -6,6 +6,7 @@ use std::time::Duration;
 use keswick_access::audit::search::oldest_record;
 use keswick_api::resources::{Folder, ResourceFacts};
 use keswick_base::limits::HUNG_DISK_TIME;
+use keswick_base::os::device::share_space;
 use keswick_base::tasks::detached::DetachedWork;
 use keswick_wire::diagnosis::FolderFacts;
 
@@ -20,6 +21,9 @@ pub(crate) struct FolderCheck {
 struct Measurement {
     /// `None` if the folder is missing.
     facts: Option<FolderFacts>,
+    /// Whether the folder is on the disk of the data directory. It is compared only once, so that
+    /// the folder is not reported if that disk hangs later.
+    shares_data_disk: Option<bool>,
     oldest_audit_record: Option<String>,
 }
 
@@ -48,14 +52,20 @@ impl FolderCheck {
 
     /// Starts a measurement, unless one is running. In the audit folder, it also finds the oldest
     /// record of `audit_log`.
-    pub(crate) fn start(&mut self, data_device: Option<u64>, audit_log: Option<&Path>) {
+    pub(crate) fn start(&mut self, audit_log: Option<&Path>) {
         let folder = self.folder.clone();
         let audit_log = audit_log
             .filter(|_| folder.kind == FolderFacts::AUDIT)
             .map(Path::to_owned);
-        let measure = move || Measurement {
-            facts: folder.measure(data_device),
-            oldest_audit_record: audit_log.as_deref().and_then(oldest_record),
+        let known = self.last.facts.as_ref().and(self.last.shares_data_disk);
+        let measure = move || {
+            let compare = || Some(share_space(&folder.path, folder.data_directory.as_ref()?));
+            let shares_data_disk = known.or_else(compare);
+            Measurement {
+                facts: folder.measure(shares_data_disk == Some(true)),
+                shares_data_disk,
+                oldest_audit_record: audit_log.as_deref().and_then(oldest_record),
+            }
         };
         self.running
             .get_or_insert_with(|| DetachedWork::start("folder-check", measure));

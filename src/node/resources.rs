@@ -10,7 +10,6 @@ use keswick_api::{ConfigSummary, PeriodicCheck};
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::HUNG_DISK_TIME;
 use keswick_base::os::atomic_file::parent_of;
-use keswick_base::os::device::device_of;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_config::Config;
@@ -74,26 +73,20 @@ pub(crate) fn from_config(config: &Config) -> Resources {
 /// Checks the resources of `config` once.
 pub(crate) async fn check(config: &Config) -> ResourceFacts {
     let resources = from_config(config);
-    let data_device = config
-        .cluster
-        .as_ref()
-        .and_then(|cluster| device_of(&cluster.path));
-
     let mut facts = resources.certificate_facts(Timestamp::now().seconds);
     for folder in resources.folders {
         let mut check = FolderCheck::new(folder);
-        check.start(data_device, None);
+        check.start(None);
         check.report(HUNG_DISK_TIME, &mut facts).await;
     }
     facts
 }
 
 /// Keeps `results` up to date for the resources of `config`. Logs the warnings once a day, and
-/// whenever their number grows. `data_device` is the device of the data directory, if there is one.
+/// whenever their number grows.
 pub(crate) async fn monitor(
     config: Published<ConfigSummary>,
     audit: AuditSink,
-    data_device: Option<u64>,
     results: Arc<PeriodicCheck<ResourceFacts>>,
 ) {
     let mut checks = Vec::new();
@@ -104,7 +97,7 @@ pub(crate) async fn monitor(
         let now = Timestamp::now().seconds;
         checks = FolderCheck::for_folders(&config.resources.folders, checks);
         for check in &mut checks {
-            check.start(data_device, audit_log::path(&audit));
+            check.start(audit_log::path(&audit));
         }
 
         // This fails when the runtime shuts down.

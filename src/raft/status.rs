@@ -87,6 +87,7 @@ impl RaftHandle {
             directory: self.local().storage.directory().display().to_string(),
             directory_lost: self.local().storage.is_directory_lost(),
             free_bytes: stats.storage.free_bytes,
+            lacks_inodes: stats.storage.lacks_inodes,
             needed_bytes: stats.storage.needed_bytes,
             slow_fsyncs: stats.storage.slow_fsyncs,
             slow_write_seconds: (write_time >= SLOW_WRITE).then_some(write_time.as_secs()),

@@ -8,6 +8,7 @@
 //! <dir>/removed, <dir>/excluded    whether the node has left its cluster (`storage::dir::departure`)
 //! <dir>/prepared-takeover          a takeover that the next start checks and carries out
 //! <dir>/db/         the database, and a second copy of its log (`storage::log::mirror`)
+//! <dir>/db.new/     a database that is about to replace it (`storage::dir::swap`)
 //! <dir>/snapshots/  Raft snapshots
 //! <dir>/quarantine/ files of the database that were moved aside because they were damaged
 //! <dir>/recovery/, <dir>/before-recovery/    see `storage::repair::working_copy` and `storage::repair::renewal`
@@ -22,6 +23,7 @@
 
 pub(crate) mod departure;
 pub(crate) mod prepared_takeover;
+pub(crate) mod swap;
 mod version;
 
 use std::collections::BTreeSet;
@@ -95,6 +97,18 @@ pub enum DirError {
         path: PathBuf,
         /// Name of one of the files in the directory.
         found: String,
+    },
+    /// The file system of a new directory can't rename directories.
+    #[error(
+        "'{}' can't be a data directory, because its file system fails to rename a directory \
+         ({source}); use a local disk or a block volume",
+        path.display()
+    )]
+    UnsuitableFileSystem {
+        /// Path of the directory.
+        path: PathBuf,
+        /// Error from the operating system.
+        source: io::Error,
     },
     /// `VERSION` is corrupted, or the directory has a format that this program doesn't know.
     #[error(
@@ -190,10 +204,15 @@ impl DataDir {
         create_directory(path)?;
         let lock = lock(path)?;
         let names = entries(path)?;
+        if names.is_empty() {
+            swap::check_file_system(path)?;
+        }
+
         // `VERSION` is created before `node.json`, because a directory that has files but no
         // `VERSION` is rejected.
         let level = read_or_create_version(path, &names)?;
         let node_id = read_or_create_node_id(path, &names)?;
+        swap::complete_interrupted(path)?;
 
         Ok(Self {
             path: path.to_owned(),
@@ -327,6 +346,16 @@ pub(crate) fn replace_unreadable_files(path: &Path) -> Result<(), DirError> {
 fn remove_if_exists(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Removes a directory with its content, if it exists.
+pub(crate) fn remove_directory(path: &Path) -> Result<(), DirError> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(to_dir_error("remove", path)(error))
+        }
         _ => Ok(()),
     }
 }

@@ -135,3 +135,23 @@ impl BlockingJobs {
         receiver.await.unwrap_or(Err(DbError::Closed))
     }
 }
+
+/// Runs `work` on this thread and `other` on a new one, and returns both results. Only for the
+/// start of a node. A panic in either continues in this thread.
+///
+/// # Errors
+///
+/// Fails if no thread can be started.
+pub(crate) fn beside<T, U: Send>(
+    work: impl FnOnce() -> T,
+    other: impl FnOnce() -> U + Send,
+) -> io::Result<(T, U)> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, other)?;
+        let result = work();
+        let other_result = thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        Ok((result, other_result))
+    })
+}

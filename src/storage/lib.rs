@@ -484,6 +484,7 @@ impl StorageHandle {
             snapshot_bytes: disk_stats.snapshot_bytes,
             database_bytes: disk_stats.budget.database_bytes,
             free_bytes: disk_stats.free_bytes,
+            lacks_inodes: disk_stats.lacks_inodes,
             needed_bytes,
             low_bytes: disk_budget::warning_bytes(needed_bytes),
             slow_fsyncs: disk_metrics.slow_syncs(),
@@ -553,6 +554,7 @@ impl StorageHandle {
                 snapshot_bytes: self.snapshot_store.bytes(),
                 snapshot_written: self.snapshot_store.newest_write_time(),
                 free_bytes: self.disk.free_bytes(space.free_bytes),
+                lacks_inodes: space.lacks_inodes,
                 // The remaining fields are the fsync statistics.
                 ..self.disk.metrics().load()
             })

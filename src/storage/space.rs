@@ -77,6 +77,12 @@ impl DiskSpace {
     /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly
     /// full or recovers.
     pub(crate) fn record_measurement(&self, directory: &Path, stats: DiskStats) {
+        if stats.lacks_inodes && !self.last_measurement().lacks_inodes {
+            tracing::error!(
+                path = %directory.display(),
+                "the disk has almost no free inodes ('df -i'), without which this node can't start"
+            );
+        }
         self.last_measurement.publish(stats);
 
         let free_bytes = stats.free_bytes;

@@ -46,6 +46,8 @@ pub struct DiskStats {
     pub snapshot_written: Option<i64>,
     /// Space available to this user on the file system of the data directory.
     pub free_bytes: u64,
+    /// Whether that file system can take only a few more files.
+    pub lacks_inodes: bool,
 }
 
 impl DiskStats {

@@ -27,7 +27,7 @@ use keswick_base::limits::RECENT_PERIOD;
 use serde::{Deserialize, Serialize};
 
 pub use self::former_data::{FormerData, FormerSnapshot};
-pub use self::resources::{CertificateFacts, FolderFacts};
+pub use self::resources::{CertificateFacts, FolderFacts, NO_INODES};
 pub use self::secrets::{
     ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts, WRAP_OR_REMOVE_SERVICE,
 };
@@ -304,6 +304,9 @@ pub struct MemberFacts {
     pub directory_lost: bool,
     /// Free space on the file system of the data directory.
     pub free_bytes: u64,
+    /// Whether that file system can take only a few more files; omitted if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_inodes: bool,
     /// Free space below which the node rejects changes.
     pub needed_bytes: u64,
     /// Number of slow fsyncs among the last 64.

@@ -46,6 +46,15 @@ impl Mount {
         Self::new(&["--bind", "-o", "ro", at.to_str().expect("a path")], at)
     }
 
+    /// Mounts an overlay at `at` that stores its files on `disk`.
+    pub(crate) fn overlay(disk: &Path, at: &Path) -> Self {
+        let options = ["lowerdir", "upperdir", "workdir"].map(|name| {
+            std::fs::create_dir(disk.join(name)).expect("created");
+            format!("{name}={}", disk.join(name).display())
+        });
+        Self::new(&["-t", "overlay", "-o", &options.join(","), "overlay"], at)
+    }
+
     fn new(arguments: &[&str], at: &Path) -> Self {
         assert_isolated();
         let mut command = Command::new("mount");

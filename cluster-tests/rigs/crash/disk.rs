@@ -75,6 +75,11 @@ impl Names {
     /// Applies a change. Returns `false` if the path to move or remove doesn't exist.
     fn change(&mut self, what: &DirectoryEntryOperation) -> bool {
         match what {
+            // The storage moves a directory only to a free name, which makes the move an exchange.
+            DirectoryEntryOperation::Move(from, to) if self.directories.contains(from) => {
+                return !self.directories.contains(to)
+                    && self.change(&DirectoryEntryOperation::Exchange(from.clone(), to.clone()));
+            }
             DirectoryEntryOperation::Add(path, file) => {
                 self.files.insert(path.clone(), *file);
             }

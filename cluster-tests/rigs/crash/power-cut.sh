@@ -6,14 +6,15 @@
 #
 #     cluster-tests/rigs/crash/power-cut.sh [CUTS [SEED]]
 #
-# Makes two recordings:
+# Makes three recordings:
 # - the storage alone, through its whole life cycle (votes, log, truncation, snapshots, installed snapshots,
 #   a restart, a new database, a change that needs a new table, idle periods)
+# - the same on a file system that can't exchange directories, with cuts between the renames that replace the database
 # - a single-node cluster that is killed with `kill -9` while clients create keys
 #
 # SEED and the recording determine when the power is cut and which data survives. The recording is kept if a write is
 # lost. Each recording is cut CUTS times (default 500). The self-test adds more cuts, until the first loss. Takes about
-# a minute. Set KES to the absolute path of a program, such as a release build, to use it for the second recording.
+# a minute. Set KES to the absolute path of a program, such as a release build, to use it for the last recording.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../../.."
@@ -41,7 +42,7 @@ trap cleanup EXIT
 calls=open,openat,creat,write,writev,pwrite64,pwritev,pwritev2,read,lseek,ftruncate,truncate,fallocate
 calls+=,fsync,fdatasync,sync_file_range,rename,renameat,renameat2,link,linkat,symlink,symlinkat
 calls+=,unlink,unlinkat,mkdir,mkdirat,rmdir,copy_file_range,sendfile,splice
-record() { # FOLDER COMMAND...
+record() { # FOLDER [OPTION OF STRACE]... COMMAND...
     local folder=$1
     shift
     timeout 300 strace -f -y -xx -s 16777216 --seccomp-bpf -e trace="$calls" \
@@ -60,10 +61,12 @@ cut() { # FOLDER ARGUMENTS...
     exit 1
 }
 
-mkdir "$work/storage" "$work/server"
+mkdir "$work/storage" "$work/renames" "$work/server"
 record "$work/storage" "$replay" write "$work/storage"
 # Each of the three installed snapshots has started a new table.
 grep -aq state-4 "$work/storage/node/db/db" || { echo "the large change has not needed a new table" >&2; exit 1; }
+record "$work/renames" -e inject=renameat2:error=EINVAL "$replay" write "$work/renames"
+grep -q 'RENAME_EXCHANGE.*INJECTED\|renameat2 resumed.*INJECTED' "$work/renames/trace" || { echo "no exchange has failed" >&2; exit 1; }
 
 # Record a single-node cluster that is killed with `kill -9` while clients create keys.
 cd "$work/server"
@@ -125,5 +128,6 @@ export KES_SERVER=https://127.0.0.1:$port KES_API_KEY=$admin SSL_CERT_FILE=$PWD/
 record "$work/server" bash load.sh "$kes"
 
 cut "$work/storage"
+cut "$work/renames"
 cut "$work/server" --server
 echo "nothing that was acknowledged is lost"

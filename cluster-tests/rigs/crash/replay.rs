@@ -16,6 +16,9 @@ const LONG_WRITE_BYTES: usize = 1 << 20;
 /// random and few of them lose data.
 const ROUNDS_MAX: u64 = 10;
 
+/// Number of power cuts after each rename of a database.
+const CUTS_AFTER_RENAME: usize = 8;
+
 /// Maximum number of findings to print.
 const PRINTED_FINDINGS_MAX: usize = 10;
 
@@ -177,6 +180,17 @@ fn pick_cut_points(events: &[Event], cuts: usize, random: &mut Random) -> BTreeM
         };
         if let Some(line) = lines.get(random.below(lines.len())) {
             *moments.entry(*line).or_default() += 1;
+        }
+    }
+
+    // Also cut after each rename that replaces the database without an exchange.
+    for event in events {
+        if let Call::Rename { from, to } = &event.call
+            && [from, to]
+                .iter()
+                .any(|path| path.ends_with("/db") || path.ends_with("/db.new"))
+        {
+            *moments.entry(event.end).or_default() += CUTS_AFTER_RENAME;
         }
     }
     moments

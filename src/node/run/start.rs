@@ -9,7 +9,7 @@
 //! component dies.
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use actix::{Actor, Addr};
@@ -26,7 +26,6 @@ use keswick_api::{
     Api, ConfigHealth, ConfigSummary, Draining, PeriodicCheck, PortApis, Reloader,
     RouteSettingsTable,
 };
-use keswick_base::os::device::device_of;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::pulse::ThreadHeartbeat;
@@ -320,7 +319,7 @@ impl Node {
         let config_health = prepared
             .path
             .map(|path| monitor_config(path, cluster.as_ref()));
-        let resources = monitor_resources(&common, data_directory.as_deref());
+        let resources = monitor_resources(&common);
         drop(task::spawn(monitor_issuers(common.routes.clone())));
 
         let api = Api::new(keswick_api::Context {
@@ -437,16 +436,11 @@ fn monitor_config(path: PathBuf, cluster: Option<&RunningCluster>) -> Arc<Config
 }
 
 /// Spawns the periodic check of the node's resources, and returns a handle to its results.
-fn monitor_resources(
-    common: &CommonParts,
-    data: Option<&Path>,
-) -> Arc<PeriodicCheck<ResourceFacts>> {
+fn monitor_resources(common: &CommonParts) -> Arc<PeriodicCheck<ResourceFacts>> {
     let results = Arc::default();
-    let data_device = data.and_then(device_of);
     let monitor = crate::resources::monitor(
         common.summary.clone(),
         common.audit.clone(),
-        data_device,
         Arc::clone(&results),
     );
     drop(task::spawn(monitor));

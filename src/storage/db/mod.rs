@@ -77,8 +77,8 @@ pub(crate) struct Tables {
 }
 
 impl DurableDb {
-    /// Opens or creates the database of `dir`. Call [`make_files_durable`] first, unless this
-    /// process has closed the database. Blocks.
+    /// Opens or creates the database of `dir`. Call [`make_files_durable`] and [`read_copy`] first,
+    /// unless this process has closed the database. Blocks.
     ///
     /// # Errors
     ///
@@ -222,12 +222,17 @@ impl Tables {
 }
 
 /// Creates the database's directory, and rewrites the pages that are in the page cache but not on
-/// the disk, as after a failed write. Blocks.
+/// the disk, as after a failed write. Leaves the large data file to [`read_copy`]. Blocks.
 pub(crate) fn make_files_durable(dir: &DataDir) -> Result<(), OpenError> {
     let path = dir.database();
     dir::create_directory(&path)?;
-    let result = wait_until_unlocked(&path)
-        .and_then(|()| for_each_file(&path, unwritten::rewrite_lost_pages));
+    let rewrite_small_file = |file: &Path| {
+        if file.ends_with(DATA_FILE) {
+            return Ok(());
+        }
+        unwritten::rewrite_lost_pages(file)
+    };
+    let result = wait_until_unlocked(&path).and_then(|()| for_each_file(&path, rewrite_small_file));
     result.map_err(|error| OpenError::io(dir.path(), &error))
 }
 
@@ -309,7 +314,9 @@ fn wait_until_unlocked(path: &Path) -> io::Result<()> {
 /// Waits until the threads of a dropped sled instance have stopped writing to the data file and
 /// have unlocked it.
 fn wait_for_engine(data_file: &File) -> io::Result<()> {
-    data_file.lock()?;
+    // Take a shared lock, because NFS gives an exclusive one only to a file that is open for
+    // writing.
+    data_file.lock_shared()?;
     // Unlock explicitly. Closing the file is not enough if a child process has inherited the
     // descriptor.
     data_file.unlock()

@@ -11,7 +11,6 @@ use super::{DATA_FILE, DurableDb, Tables, sync_files, wait_for_engine, wait_unti
 use crate::db::engine::{Engine, EngineOpenFailure};
 use crate::dir;
 use crate::error::DbError;
-use crate::repair::working_copy::exchange;
 
 /// An open database that is being prepared to replace the node's database.
 pub(crate) struct ReplacementDb {
@@ -105,11 +104,11 @@ impl DurableDb {
         let (dir, close_result) = self.release();
         close_result?;
 
-        let swap_result = exchange(other, &dir.database());
+        let swap_result = dir::swap::begin(dir.path(), other);
         if swap_result.is_ok() {
             on_exchanged();
-            // Make the swap durable, because later writes go only to the new database.
-            dir::sync_directory(dir.path())
+            // This also makes the swap durable. Later writes go only to the new database.
+            dir::swap::complete(dir.path())
                 .map_err(io::Error::other)
                 .map_err(DbError::io(action))?;
         }

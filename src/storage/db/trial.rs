@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use keswick_base::os::atomic_file::parent_of;
-use keswick_base::os::system;
+use keswick_base::os::{system, unwritten};
 
-use super::{Tables, for_each_file, open_or_repair, wait_until_unlocked};
+use super::{DATA_FILE, Tables, for_each_file, open_or_repair, wait_until_unlocked};
 use crate::db::engine::Engine;
 use crate::dir::DataDir;
 use crate::error::{OpenError, catch_panic};
+use crate::executor::beside;
 use crate::log::mirror::is_mirror_file;
 use crate::repair::working_copy::ScratchDir;
 
@@ -21,7 +22,7 @@ const SPARE_BYTES: u64 = 8 << 20;
 
 /// Opens a temporary copy of the database of `dir`, and calls `read` with its tables. Opens the
 /// original instead if no copy can be made, because a node must also start on a nearly full disk.
-/// Blocks.
+/// Also makes the data file of the original durable. Blocks.
 ///
 /// # Errors
 ///
@@ -43,8 +44,35 @@ pub(crate) fn read_copy<T>(
         });
     });
 
-    let (path, open_result) = match &copy {
-        Ok(copy) => {
+    let io_error = |error: io::Error| OpenError::io(dir.path(), &error);
+    let data_file = dir.database().join(DATA_FILE);
+    let make_durable = || match unwritten::rewrite_lost_pages(&data_file) {
+        // A new node has no data file yet.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    };
+
+    let Ok(copy) = copy else {
+        make_durable().map_err(io_error)?;
+        return open_and_read(engine, dir, None, read);
+    };
+
+    // That mostly waits for the disk, so read the copy in the meantime.
+    let read_copy = || open_and_read(engine, dir, Some(&copy), read);
+    let (result, durable_result) = beside(read_copy, make_durable).map_err(io_error)?;
+    durable_result.map_err(io_error)?;
+    result
+}
+
+/// Opens `copy`, or else the database of `dir`, and calls `read` with its tables.
+fn open_and_read<T>(
+    engine: &dyn Engine,
+    dir: &DataDir,
+    copy: Option<&ScratchDir>,
+    read: impl FnOnce(&Tables) -> Result<T, OpenError>,
+) -> Result<T, OpenError> {
+    let (path, open_result) = match copy {
+        Some(copy) => {
             // If the copy doesn't open, `open_or_repair` retries without the auxiliary files that
             // sled can recreate. They are deleted only from the copy.
             let discard_auxiliary_files = |files: &[PathBuf], _reason: &str| {
@@ -57,7 +85,7 @@ pub(crate) fn read_copy<T>(
             let open_result = open_or_repair(engine, dir, &path, discard_auxiliary_files);
             (path, open_result)
         }
-        Err(_) => (dir.database(), super::open_original(engine, dir)),
+        None => (dir.database(), super::open_original(engine, dir)),
     };
 
     let result = open_result.and_then(|db| {

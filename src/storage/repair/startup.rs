@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::db::engine::Engine;
 use crate::db::{self, DurableDb, Tables};
-use crate::dir::DataDir;
+use crate::dir::{DataDir, swap};
 use crate::error::{DbError, OpenError, catch_panic};
 use crate::log::history::LogHistory;
 use crate::log::mirror::{LogMirror, MirrorContent};
@@ -20,7 +20,7 @@ use crate::log::table::LogPositions;
 use crate::log::witness::WitnessFile;
 use crate::repair::rebuild::IntactData;
 use crate::repair::working_copy;
-use crate::state::table::{LoadedState, UndecodedState};
+use crate::state::table::{LoadedState, StoredState};
 use crate::{log, state};
 
 /// Describes the failed operation in error messages about reading the data at startup.
@@ -50,7 +50,7 @@ pub(crate) struct OpenedDb {
 
 /// The verified content of a database.
 struct VerifiedContent {
-    stored_state: UndecodedState,
+    stored_state: StoredState,
     positions: LogPositions,
     history: LogHistory,
     mirror: LogMirror,
@@ -109,8 +109,9 @@ pub(crate) fn open(
     })
     .map_err(|error| OpenError::from_read_error(&path, &error))?;
 
+    // The current database is verified and durable, so other databases can be removed.
+    swap::remove_unused(&path)?;
     if has_renewal_database {
-        // The current database is verified and durable, so the renewal database can be removed.
         working_copy::remove_leftover(db.dir())?;
     }
 
@@ -226,7 +227,7 @@ fn rebuild(
 /// They can differ if the disk returns other bytes at each read.
 fn check_same_content(
     tables: &Tables,
-    stored_state: &UndecodedState,
+    stored_state: &StoredState,
     positions: LogPositions,
 ) -> Result<(), DbError> {
     let vote = log::table::get(&tables.meta, log::table::VOTE, "the vote")?;

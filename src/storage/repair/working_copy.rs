@@ -33,7 +33,7 @@ use crate::dir::departure::Departure;
 use crate::dir::prepared_takeover::{PREPARED_TAKEOVER, PreparedTakeover};
 use crate::dir::{
     self, DATABASE, DataDir, DirError, DirectoryLock, IDENTITY, SNAPSHOTS, VERSION, WITNESS,
-    create_directory, replace_file, sync_directory, to_dir_error,
+    create_directory, remove_directory, replace_file, swap, sync_directory, to_dir_error,
 };
 
 pub(crate) const COPY_DIR: &str = keswick_base::disk_budget::COPY_DIR;
@@ -94,6 +94,7 @@ impl DataDirCopy {
         std::fs::metadata(&identity).map_err(to_dir_error("read", &identity))?;
         let lock = dir::lock(path)?;
         check()?;
+        swap::complete_interrupted(path)?;
 
         let copy = if has_renewal_database(path) {
             path.join(COPY_DIR).join(NESTED_COPY_DIR)
@@ -165,8 +166,8 @@ impl DataDirCopy {
     }
 
     /// Durably replaces the original with the copy, which must be closed. Returns the new path of
-    /// the replaced database. A crash at any point leaves one of the two databases intact and in
-    /// place.
+    /// the replaced database. A crash at any point leaves one of the two databases for the next
+    /// start.
     ///
     /// # Errors
     ///
@@ -228,7 +229,7 @@ impl Drop for ScratchDir {
 
 /// Durably replaces the database of the data `directory` with the closed database in the directory
 /// `new`. Returns the new path of the replaced database. A crash at any point leaves one of the two
-/// intact and in place.
+/// for the next start.
 pub(crate) fn replace_database(directory: &Path, new: &Path) -> Result<PathBuf, DirError> {
     let mut backup_path = directory.join(REPLACED_DIR);
     let mut number = 1;
@@ -237,16 +238,16 @@ pub(crate) fn replace_database(directory: &Path, new: &Path) -> Result<PathBuf, 
         backup_path = directory.join(format!("{REPLACED_DIR}-{number}"));
     }
 
-    // Move the new database to the backup path first. The exchange then leaves the old one there.
+    // Move the new database to the backup path first. The swap then leaves the old one there.
     std::fs::rename(new, &backup_path).map_err(to_dir_error("move", new))?;
     // Neither database is below `recovery/` now, so a retry can't delete them.
-    if let Err(error) = exchange(&backup_path, &directory.join(DATABASE)) {
+    if let Err(error) = swap::begin(directory, &backup_path) {
         // Ignore the error: `backup_path` is still the new database, and only takes up space.
         let _ = remove_directory(&backup_path);
         return Err(error);
     }
 
-    sync_directory(directory)?;
+    swap::complete(directory)?;
     Ok(backup_path)
 }
 
@@ -263,12 +264,6 @@ pub(crate) fn has_renewal_database(directory: &Path) -> bool {
     directory.join(COPY_DIR).join(DATABASE).is_file()
 }
 
-/// Swaps two directories atomically. They should have the same parent, so that one fsync makes the
-/// swap durable.
-pub(crate) fn exchange(one: &Path, other: &Path) -> Result<(), DirError> {
-    system::exchange(one, other).map_err(to_dir_error("exchange", one))
-}
-
 /// Checks that the database directory can be swapped, before time is spent writing a new database.
 /// Rejects symlinks, because the link target would stay on disk.
 pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
@@ -283,15 +278,7 @@ pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
         let reason = io::Error::other("it is a link, or on a file system of its own");
         return Err(to_dir_error("exchange", &database)(reason));
     }
-
-    // Swap two empty directories, to find out whether the file system supports the operation.
-    let copy = dir.path().join(COPY_DIR);
-    let one = copy.join("1");
-    let other = copy.join("2");
-    create_directory(&one)?;
-    create_directory(&other)?;
-    exchange(&one, &other)?;
-    remove_directory(&copy)
+    Ok(())
 }
 
 /// Atomically and durably replaces `to` with the content and the owner of `from`. Leaves `from` in
@@ -319,15 +306,6 @@ fn chown_like(model: &Path, path: &Path) -> Result<(), DirError> {
         }
     }
     Ok(())
-}
-
-fn remove_directory(path: &Path) -> Result<(), DirError> {
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(to_dir_error("remove", path)(error))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Copies a data directory's database, Raft snapshots and metadata files to a new directory.
@@ -506,7 +484,6 @@ mod tests {
         let dir = DataDir::open(folder.path()).expect("new");
         std::fs::create_dir(dir.database()).expect("a directory");
         check_exchange(&dir).expect("a real directory");
-        assert!(!folder.path().join(COPY_DIR).exists());
         let elsewhere = folder.path().join("elsewhere");
         std::fs::rename(dir.database(), &elsewhere).expect("moved");
         std::os::unix::fs::symlink(&elsewhere, dir.database()).expect("a link");

@@ -6,7 +6,7 @@
 //!
 //! Three size limits apply to a batch:
 //!
-//! - From `DB_BATCH_BYTES` on, it is full, and takes no further entries.
+//! - From `DB_ATOMIC_BATCH_BYTES` on, it is full, and takes no further entries.
 //! - The changes of several entries are merged only up to twice that size.
 //! - The changes of a single entry can't be split, so they may reach the larger `atomic_bytes_max`.
 
@@ -18,7 +18,7 @@ use keswick_state_machine::{
 use openraft::EntryPayload;
 
 use crate::error::DbError;
-use crate::limits::{DB_BATCH_BYTES, DB_BATCH_RECORDS};
+use crate::limits::{DB_ATOMIC_BATCH_BYTES, DB_BATCH_RECORDS};
 use crate::log::table::next_index;
 use crate::state::table::{atomic_bytes_max, bytes_moved_by};
 use crate::types::{Entry, LogId, StoredMembership};
@@ -139,7 +139,7 @@ impl RecordChanges {
     /// `shrunk_by` bytes, which is the size of the deleted records.
     fn add_old_record_bytes(&mut self, shrunk_by: u64, estimated_moved_bytes: usize) {
         // A size that overflows `usize` counts as a full batch.
-        let deleted_bytes = usize::try_from(shrunk_by).unwrap_or(DB_BATCH_BYTES);
+        let deleted_bytes = usize::try_from(shrunk_by).unwrap_or(DB_ATOMIC_BATCH_BYTES);
         // A move deletes a record and writes it under a new ID, as the removal of a key does with
         // its versions. That doesn't shrink the state, so the caller estimates the size beforehand.
         // The estimate is too high if the change was rejected: no more can have moved than was
@@ -165,7 +165,7 @@ impl RecordChanges {
         if self.is_whole_state || later.is_whole_state {
             return false;
         }
-        self.is_full_batch() || self.bytes + later.bytes > 2 * DB_BATCH_BYTES
+        self.is_full_batch() || self.bytes + later.bytes > 2 * DB_ATOMIC_BATCH_BYTES
     }
 
     /// Returns the records as keys and values for the database, or `None` if the whole state must
@@ -178,7 +178,7 @@ impl RecordChanges {
     /// Returns whether the changes fill a database batch and should be written before more are
     /// added.
     pub(crate) fn is_full_batch(&self) -> bool {
-        self.bytes >= DB_BATCH_BYTES || self.records.len() >= DB_BATCH_RECORDS
+        self.bytes >= DB_ATOMIC_BATCH_BYTES || self.records.len() >= DB_BATCH_RECORDS
     }
 }
 
@@ -196,7 +196,7 @@ mod tests {
             changes.put(RecordId::new(RecordKind::Key, &number.to_string()), None);
         }
 
-        assert!(changes.bytes < DB_BATCH_BYTES);
+        assert!(changes.bytes < DB_ATOMIC_BATCH_BYTES);
         assert!(changes.is_full_batch());
     }
 }

@@ -3,7 +3,6 @@
 pub(crate) mod applied;
 pub(crate) mod change_recorder;
 pub(crate) mod checksum;
-pub(crate) mod packed_records;
 pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod writer;

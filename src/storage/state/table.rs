@@ -6,19 +6,24 @@
 //! in one atomic batch. A change that is too large for that is stored by writing the whole state to
 //! the next generation, which then becomes active.
 
+use std::ops::RangeInclusive;
+use std::sync::mpsc::{self, SyncSender};
+
 use keswick_base::disk_budget;
+use keswick_state_machine::codec::CodecError;
 use keswick_state_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use crate::db::Tables;
+use crate::db::engine::KeyValuePair;
 use crate::db::table::{Batch, Table};
 use crate::error::DbError;
+use crate::executor::beside;
 use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::{encode, entries_after, get, next_index, parse_entry, put};
 use crate::state::applied::{AppliedState, EncodedChange};
 use crate::state::checksum::StateChecksum;
-use crate::state::packed_records::PackedRecords;
 use crate::types::{Entry, LogId, StoredMembership, proposals_of};
 
 /// Key in the `meta` table that stores the generation number of the active state table.
@@ -28,9 +33,10 @@ pub(crate) const GENERATION: &[u8] = b"generation";
 /// starts with a zero byte.
 const POSITION: &[u8] = &[0];
 
-/// Largest change that is always written as one atomic batch, in bytes of old and new records. sled
-/// needs about eight times this amount of memory for a batch.
-const ATOMIC_CHANGE_BYTES: u64 = 6 << 20;
+/// Smallest and largest limit of an atomic batch, in bytes of old and new records. Between them,
+/// the limit is an eighth of the state's estimated peak memory, because sled needs about eight
+/// times the size of a batch. A small state is written again quickly instead.
+const ATOMIC_CHANGE_BYTES: RangeInclusive<u64> = (3 << 19)..=(6 << 20);
 
 /// A batch may exceed [`ATOMIC_CHANGE_BYTES`] by the state's estimated peak memory divided by this
 /// number. The batch borrows that space from the memory that is reserved for reading a snapshot.
@@ -38,6 +44,12 @@ const PEAK_MEMORY_DIVISOR: u64 = 32;
 
 /// Bytes that are counted for each changed record, in addition to its values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
+
+/// Size of the groups of records that a start passes to the thread that decodes them.
+const DECODING_GROUP_BYTES: usize = 128 << 10;
+
+/// Number of such groups that can wait for that thread.
+const DECODING_QUEUE_LENGTH: usize = 8;
 
 /// Metadata stored with the state: last applied log ID, membership and checksum.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -54,53 +66,91 @@ pub(crate) struct LoadedState {
     pub(crate) generation: u64,
 }
 
-/// The state as read from disk: undecoded records, log position and table generation.
-pub(crate) struct UndecodedState {
+/// The state as read from disk, with its log position and table generation.
+pub(crate) struct StoredState {
     position: Position,
     generation: u64,
-    records: PackedRecords,
+    /// The decoded records. A failure is reported only by [`Self::load`], because a record of a
+    /// newer release in a complete table is no corruption.
+    state: Result<State, CodecError>,
 }
 
 /// Reads the active state table and checks that it is complete.
-pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
+pub(crate) fn read(tables: &Tables) -> Result<StoredState, DbError> {
     // The number is not stored until the first switch to another table.
     let generation = get(&tables.meta, GENERATION, "the generation of the state")?.unwrap_or(0);
-
-    let mut position = Position::default();
-    let mut records = PackedRecords::default();
-    let mut tally = StateChecksum::default();
     let table = tables.state(generation)?;
-    for stored in table.scan_all() {
-        let (id, value) = stored?;
-        if id == POSITION {
-            position = keswick_state_machine::codec::decode(&value)
-                .map_err(DbError::codec("the position of the state"))?;
-        } else {
-            tally.add(&id, &value);
-            records.push(&id, &value);
-        }
-    }
+
+    // Decoding the records takes as long as reading them, so a second thread does it.
+    let (sender, receiver) = mpsc::sync_channel(DECODING_QUEUE_LENGTH);
+    let (scan_result, state) = beside(
+        || send_records(&table, sender),
+        || decode_records(receiver.into_iter().flatten()),
+    )
+    .map_err(DbError::io("decode the state"))?;
+    let (position, tally) = scan_result?;
 
     let is_complete = tally == position.tally;
     let expected = position.tally;
-    let stored = UndecodedState {
+    let stored = StoredState {
         position,
         generation,
-        records,
+        state,
     };
     if is_complete {
         return Ok(stored);
     }
 
-    // The state is unusable. Decode it anyway, because an undecodable record gives a more specific
-    // error than the checksum.
+    // An undecodable record gives a more specific error than the checksum.
     stored.load()?;
     Err(DbError::Damaged(format!(
         "the applied state is incomplete: found {tally:?}, expected {expected:?}"
     )))
 }
 
-impl UndecodedState {
+/// Sends the records of `table` in groups. Returns the stored position, and the checksum of the
+/// records.
+fn send_records(
+    table: &Table,
+    sender: SyncSender<Vec<KeyValuePair>>,
+) -> Result<(Position, StateChecksum), DbError> {
+    let mut position = Position::default();
+    let mut tally = StateChecksum::default();
+    let mut group = Vec::new();
+    let mut group_bytes = 0;
+    // Ignore the error: the receiver stops at an undecodable record, and reports that.
+    let send = |group| _ = sender.send(group);
+
+    for stored in table.scan_all() {
+        let (id, value) = stored?;
+        if id == POSITION {
+            position = keswick_state_machine::codec::decode(&value)
+                .map_err(DbError::codec("the position of the state"))?;
+            continue;
+        }
+
+        tally.add(&id, &value);
+        group_bytes += id.len() + value.len();
+        group.push((id, value));
+        if group_bytes >= DECODING_GROUP_BYTES {
+            group_bytes = 0;
+            send(std::mem::take(&mut group));
+        }
+    }
+
+    send(group);
+    Ok((position, tally))
+}
+
+fn decode_records(records: impl Iterator<Item = KeyValuePair>) -> Result<State, CodecError> {
+    let mut state = State::default();
+    for (id, value) in records {
+        state.load(&id, &value)?;
+    }
+    Ok(state)
+}
+
+impl StoredState {
     /// Returns the ID of the last log entry applied to the stored state.
     pub(crate) fn last_applied(&self) -> Option<LogId> {
         self.position.last_applied
@@ -122,7 +172,7 @@ impl UndecodedState {
             .try_for_each(|other| tables.drop_state(other))
     }
 
-    /// Decodes the stored state, replays the log up to `committed`, and writes the resulting
+    /// Replays the log up to `committed`, and writes the resulting
     /// changes to the database.
     ///
     /// The stored state can lag behind the log after a crash. Replaying ensures that it is current
@@ -154,13 +204,11 @@ impl UndecodedState {
         Ok(loaded)
     }
 
-    /// Decodes the records.
+    /// Returns the state, or why a record can't be decoded.
     pub(crate) fn load(self) -> Result<LoadedState, DbError> {
-        let mut state = State::default();
-        self.records
-            .consume(|id, value| state.load(id, value).map(drop))
+        let state = self
+            .state
             .map_err(DbError::codec("a record of the state"))?;
-
         let applied = AppliedState {
             state,
             last_applied: self.position.last_applied,
@@ -288,7 +336,9 @@ pub(crate) fn store_changes(
 
 /// Returns the most bytes of old and new records that one atomic batch may have.
 pub(super) fn atomic_bytes_max(state: &State) -> u64 {
-    ATOMIC_CHANGE_BYTES + state.peak_memory_bytes() / PEAK_MEMORY_DIVISOR
+    let peak = state.peak_memory_bytes();
+    (peak / 8).clamp(*ATOMIC_CHANGE_BYTES.start(), *ATOMIC_CHANGE_BYTES.end())
+        + peak / PEAK_MEMORY_DIVISOR
 }
 
 /// Returns whether [`store_changes`] may write the whole `state` again to store `entry`.

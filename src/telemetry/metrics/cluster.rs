@@ -114,6 +114,8 @@ pub struct StorageStats {
     pub database_bytes: u64,
     /// Free space on the file system of the data directory.
     pub free_bytes: u64,
+    /// Whether that file system can take only a few more files.
+    pub lacks_inodes: bool,
     /// Free space below which optional writes are rejected.
     pub needed_bytes: u64,
     /// Free space below which the disk is reported as filling up.

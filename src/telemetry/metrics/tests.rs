@@ -80,6 +80,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
             snapshot_bytes: 1000,
             database_bytes: 2000,
             free_bytes: 3000,
+            lacks_inodes: false,
             needed_bytes: 2500,
             low_bytes: 7500,
             slow_fsyncs: 0,

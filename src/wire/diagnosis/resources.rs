@@ -60,6 +60,9 @@ impl CertificateFacts {
     }
 }
 
+/// Describes a directory that can't get new files.
+pub const NO_INODES: &str = "is on a disk with almost no free inodes ('df -i')";
+
 /// Free space of a folder that a server writes to, other than its data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -73,6 +76,9 @@ pub struct FolderFacts {
     pub free_bytes: u64,
     /// Free space below which an operator should act.
     pub low_bytes: u64,
+    /// Whether the file system can take only a few more files; omitted if not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_inodes: bool,
     /// Whether the check of the folder hangs, in which case both sizes are 0; omitted if not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unresponsive: bool,
@@ -91,6 +97,9 @@ impl FolderFacts {
         let Self { kind, path, .. } = self;
         if self.unresponsive {
             return Some(format!("the {kind} folder '{path}' is not responding"));
+        }
+        if self.lacks_inodes {
+            return Some(format!("the {kind} folder '{path}' {NO_INODES}"));
         }
 
         let free_mib = self.free_bytes >> 20;

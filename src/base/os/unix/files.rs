@@ -67,23 +67,22 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 /// Renames a file in one step, and fails if `to` exists. Returns `false` and changes nothing if the
 /// file system can't do that.
 pub fn try_rename_without_replacing(from: &Path, to: &Path) -> io::Result<bool> {
-    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+    try_rename_with(from, to, RenameFlags::NOREPLACE)
+}
+
+/// Swaps two files or directories in one step. Returns `false` and changes nothing if the file
+/// system can't do that.
+pub fn try_exchange(first: &Path, second: &Path) -> io::Result<bool> {
+    try_rename_with(first, second, RenameFlags::EXCHANGE)
+}
+
+fn try_rename_with(from: &Path, to: &Path, flags: RenameFlags) -> io::Result<bool> {
+    match renameat_with(CWD, from, CWD, to, flags) {
         Ok(()) => Ok(true),
-        // Old kernels, network file systems and some containers reject the flag.
+        // Old kernels, network file systems and some containers reject the flags.
         Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP | Errno::PERM) => Ok(false),
         Err(error) => Err(error.into()),
     }
-}
-
-/// Swaps two files or directories in one step.
-pub fn exchange(first: &Path, second: &Path) -> io::Result<()> {
-    Ok(renameat_with(
-        CWD,
-        first,
-        CWD,
-        second,
-        RenameFlags::EXCHANGE,
-    )?)
 }
 
 /// Returns the error for a file that exists already.
@@ -198,8 +197,18 @@ pub fn disk_space_of_file(file: &File) -> io::Result<DiskSpace> {
 }
 
 fn space_of(disk: &StatVfs) -> DiskSpace {
+    /// Stands for an unknown amount of free space, and leaves room for sums.
+    const UNLIMITED_BYTES: u64 = 1 << 60;
+    /// Number of files that a start of a node and a few snapshots need.
+    const INODES_MIN: u64 = 50;
+
     DiskSpace {
-        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        free_bytes: match disk.f_blocks {
+            0 => UNLIMITED_BYTES,
+            _ => disk.f_bavail.saturating_mul(disk.f_frsize),
+        },
+        // A file system without a fixed number of inodes reports 0 in all.
+        lacks_inodes: disk.f_files > 0 && disk.f_favail < INODES_MIN,
         total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
     }
 }

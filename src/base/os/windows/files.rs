@@ -149,7 +149,7 @@ pub fn open_with_mode(_options: &mut OpenOptions, _path: &Path, _mode: u32) -> i
     unsupported()
 }
 
-pub fn exchange(_one: &Path, _other: &Path) -> io::Result<()> {
+pub fn try_exchange(_one: &Path, _other: &Path) -> io::Result<bool> {
     unsupported()
 }
 

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 
 use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_base::os::atomic_file::sync_directory;
+use keswick_base::os::device::share_space;
 use keswick_base::os::{image_volume, system};
 use keswick_crypto::at_rest::Keyring;
 use keswick_keystore::bucket::ObjectEncryption;
@@ -64,17 +65,15 @@ impl SnapshotDirectory {
         Ok(SpaceCheckingFile {
             file,
             reserve: self
-                .budget()?
+                .budget()
                 .map(|budget| budget.reserve_for(DiskUse::ScheduledSnapshot)),
         })
     }
 
     /// Returns the disk budget of the data directory, which says how much space must stay free for
     /// the database. Returns `None` if the snapshot files are on another disk.
-    fn budget(&self) -> io::Result<Option<DiskBudget>> {
-        let device = |path: &PathBuf| fs::metadata(path).map(|metadata| system::device(&metadata));
-        let is_on_data_disk = device(&self.path)? == device(&self.data)?;
-        Ok(is_on_data_disk.then(|| DiskBudget::of(&self.data)))
+    fn budget(&self) -> Option<DiskBudget> {
+        share_space(&self.path, &self.data).then(|| DiskBudget::of(&self.data))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -155,8 +154,8 @@ impl SnapshotStorage for SnapshotDirectory {
 
     /// Returns how many bytes must be freed before a new file fits beside the node's database.
     fn missing_bytes(&self, file_bytes: u64, database_growth: u64) -> u64 {
-        // Ignore the errors: the next write reports them.
-        let (Ok(Some(budget)), Ok(disk)) = (self.budget(), system::disk_space(&self.path)) else {
+        // Ignore the error: the next write reports it.
+        let (Some(budget), Ok(disk)) = (self.budget(), system::disk_space(&self.path)) else {
             return 0;
         };
 

@@ -1,0 +1,116 @@
+//! Tests nodes on unusual file systems, and commands with unusually large or odd input.
+
+use std::fmt::Write as _;
+use std::fs;
+
+use keswick_base::os::device::share_space;
+
+use super::backup;
+use super::new_cluster::{DIRECTORY, NewCluster};
+use crate::harness::machine::mount::{Mount, rerun_in_namespace};
+use crate::harness::server::TestDirectory;
+
+/// Writes the files of one node, whose data directory and audit log are on a new tmpfs with `options`.
+fn node_on_tmpfs(options: &str) -> (NewCluster, Mount) {
+    let cluster = NewCluster::init(1);
+    let disk = cluster.run.path("disk");
+    fs::create_dir(&disk).expect("created");
+    let volume = Mount::tmpfs(&disk, options);
+    cluster.succeeds(
+        r#"sed -i -e "s|^  path: .*/node1/data.*|  path: $PWD/disk/data|" \
+            -e "s|^    path: .*audit.*|    path: $PWD/disk/audit.log|" "$1/node1/config.yml""#,
+    );
+    (cluster, volume)
+}
+
+#[test]
+#[ignore = "needs a mount namespace"]
+fn a_file_system_that_reports_no_size_is_not_full() {
+    if rerun_in_namespace() {
+        return;
+    }
+    let (cluster, _volume) = node_on_tmpfs("size=0");
+    let (cluster, _server) = cluster.start_single_node();
+
+    cluster.succeeds("kes key create k");
+    cluster.until_printed("cat disk/audit.log", "/v1/key/create/k");
+}
+
+#[test]
+#[ignore = "needs a mount namespace"]
+fn a_lack_of_inodes_is_reported_while_the_node_runs_and_at_its_start() {
+    if rerun_in_namespace() {
+        return;
+    }
+    let (cluster, _volume) = node_on_tmpfs("size=1g,nr_inodes=200");
+    let (cluster, server) = cluster.start_single_node();
+    let fill = "touch disk/filler-{1..200} || true";
+
+    cluster.succeeds(fill);
+    cluster.until_printed(
+        "kes diagnose",
+        "disk/data is on a disk with almost no free inodes",
+    );
+
+    drop(server);
+    cluster.succeeds(fill);
+    let start = r#"timeout 2 kes server --config "$1/node1/config.yml""#;
+    cluster.until_printed(
+        start,
+        "the directory is on a disk with almost no free inodes",
+    );
+}
+
+/// An overlay has a device of its own, like a subvolume of btrfs.
+#[test]
+#[ignore = "needs a mount namespace"]
+fn two_devices_can_share_their_free_space() {
+    if rerun_in_namespace() {
+        return;
+    }
+    let run = TestDirectory::new();
+    let [disk, other_disk, overlay] = ["disk", "other", "overlay"].map(|name| run.path(name));
+    for folder in [&disk, &other_disk, &overlay] {
+        fs::create_dir(folder).expect("created");
+    }
+    let _disks = [&disk, &other_disk].map(|folder| Mount::tmpfs(folder, "size=64m"));
+    let _overlay = Mount::overlay(&disk, &overlay);
+    fs::write(disk.join("database"), vec![1; 1 << 20]).expect("written");
+
+    assert!(share_space(&disk, &overlay.join("new/audit.log")));
+    assert!(!share_space(&disk, &other_disk));
+}
+
+#[test]
+fn listings_have_many_identities_and_very_long_cells() {
+    let cluster = NewCluster::init(1);
+    let mut section = "policy:\n  large:\n    identities:\n".to_owned();
+    for number in 1..=16_000 {
+        writeln!(section, "    - '{number:064x}'").expect("written");
+    }
+    let config = cluster.run.path(&format!("{DIRECTORY}/node1/config.yml"));
+    let plain = fs::read_to_string(&config).expect("a configuration");
+    fs::write(&config, format!("{plain}{section}")).expect("written");
+    let (cluster, server) = cluster.start_single_node();
+    assert!(cluster.succeeds("kes ls --identity").len() > 16_000 * 64);
+
+    drop(server);
+    let mut section = "policy:\n  wide:\n    allow:\n".to_owned();
+    for number in 0..1000 {
+        writeln!(section, "    - /v1/key/decrypt/{number:080}").expect("written");
+    }
+    fs::write(&config, format!("{plain}{section}")).expect("written");
+    let (cluster, _server) = cluster.start_single_node();
+    assert!(cluster.succeeds("kes access ls").contains("wide"));
+}
+
+#[test]
+fn paths_are_printed_as_text() {
+    let (cluster, _server) = backup::single_node();
+    let output = cluster.succeeds(
+        r#"odd=$'\e[2J'; mv copies "$odd"; kes backup --check "$odd" --root-key "$1/node1/root.key"
+        script -qec "kes backup '$odd'; kes cluster snapshot save '$odd.snapshot'" typescript"#,
+    );
+    assert!(!output.contains("\x1b[2J"), "{output}");
+    assert_eq!(output.matches("'\\u{1b}[2J").count(), 3, "{output}");
+}
