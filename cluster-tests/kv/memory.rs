@@ -48,6 +48,7 @@ async fn the_smallest_member_ends_the_growth_until_a_purge_or_a_higher_limit() {
     kv.put("small", &["value"]).await;
     node.kes_ok("key create old");
     node.kes_ok("key edit --tag a=b old");
+    node.kes_ok("access grant app --keys old --force");
     let ciphertext = encrypt(&node.dial(), "old").await;
     fill(node).await;
 
@@ -57,6 +58,18 @@ async fn the_smallest_member_ends_the_growth_until_a_purge_or_a_higher_limit() {
     assert_eq!(kv.status("POST data/small").await, 507);
     assert_kes(node, "cluster status", 0, &[REFUSAL]);
     assert!(node.kes_error("diagnose --json").contains("memory_limit"));
+
+    // New policies and identities are refused, but access can still be changed and replaced.
+    assert_kes(node, "access grant new --keys old --force", 1, &[REFUSAL]);
+    node.kes_ok("access grant app --keys old --force --out replaced");
+    node.kes_ok("access grant app --keys old,other --force");
+    node.kes_ok("access grant amy --preset admin");
+    let assign = |number: u32| format!("policy assign app {number:064x}");
+    for number in 1..=14 {
+        node.kes_ok(&assign(number));
+    }
+    assert_kes(node, &assign(15), 1, &[REFUSAL]);
+    node.kes_ok(&assign(14));
 
     // Requests that add nothing get their usual response.
     assert_kes(node, "key create old", 1, &["already exists"]);

@@ -14,6 +14,9 @@ use crate::os::system;
 
 const MIB: u64 = 1 << 20;
 
+/// Largest limit under which memory [`is_scarce`].
+const SCARCE_BYTES: u64 = 512 * MIB;
+
 /// Memory of a server without keys and clients.
 const IDLE_BYTES: u64 = 24 * MIB;
 
@@ -73,6 +76,12 @@ pub fn limit() -> Option<u64> {
         return Some(*bytes);
     }
     system::memory_limit()
+}
+
+/// Returns whether the limit is so small that caches and freed memory would take a large part of
+/// it. A server then spends some CPU time on keeping both small.
+pub fn is_scarce() -> bool {
+    limit().is_some_and(|bytes| bytes <= SCARCE_BYTES)
 }
 
 /// Returns the memory that a node needs for a start or a snapshot while it serves clients.

@@ -16,7 +16,7 @@ use keswick_access::authz::policy_set::{AssignedPolicy, PolicyDefinition};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
-use keswick_state_machine::{AdminRecord, AssignmentRecord, Op, PolicyRecord};
+use keswick_state_machine::{AdminRecord, AssignmentRecord, Op, PolicyRecord, State};
 
 pub use self::assignees::AssignedIdentities;
 pub use self::enforced_revision::EnforcedRevisionTracker;
@@ -24,6 +24,11 @@ pub use self::error::PolicyChangeError;
 use self::error::replace_not_found;
 use self::updates::rules_of;
 pub use self::updates::{replicated_policies, replicated_update};
+use crate::keys::memory::memory_shortage;
+
+/// Number of identities that a policy can get even in a full cluster. To replace an API key, an
+/// operator adds the new identity before removing the old one.
+const FEW_IDENTITIES: usize = 16;
 
 /// Changes the policies and assignments of the cluster. Clones share their state.
 ///
@@ -78,6 +83,9 @@ impl PolicyAdmin {
             // Without this mark, which the policies of old releases lack, the rules grant nothing.
             policy = policy.granting_secrets();
         }
+
+        self.check_memory(|state| state.policy(name).is_none())
+            .await?;
 
         let name = name.to_owned();
         self.change(Op::PutPolicy { name, policy }).await
@@ -153,6 +161,12 @@ impl PolicyAdmin {
         if !self.authorizer.policies().is_any_admin(client) {
             self.check_no_secret_rules(policy).await?;
         }
+
+        self.check_memory(|state| {
+            let has_few_identities = state.assignees(policy).nth(FEW_IDENTITIES - 1).is_none();
+            !has_few_identities && state.identity(identity.as_str()).is_none()
+        })
+        .await?;
 
         let assignment = AssignmentRecord {
             policy: policy.to_owned(),
@@ -267,6 +281,25 @@ impl PolicyAdmin {
     /// [`keswick_raft::Reads::is_stale`].
     pub fn is_stale(&self) -> bool {
         self.raft.reads().is_stale()
+    }
+
+    /// Checks that the state may grow, if `is_growth` says that the change counts as growth.
+    async fn check_memory(
+        &self,
+        is_growth: impl FnOnce(&State) -> bool,
+    ) -> Result<(), PolicyChangeError> {
+        if memory_shortage(&self.raft).is_none() {
+            return Ok(());
+        }
+
+        // Catch up first, because another node may just have added the entry, or freed memory.
+        self.catch_up().await?;
+        match memory_shortage(&self.raft) {
+            Some(reason) if self.raft.local().with_state(is_growth) => {
+                Err(PolicyChangeError::ClusterFull(reason))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that the stored policy `name` exists, and has no rules for KV secrets.

@@ -36,6 +36,7 @@ use actix::Addr;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::actor::AuthzActor;
 use keswick_base::clock::Timestamp;
+use keswick_base::os::system;
 use keswick_base::secret::Key256;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
@@ -93,22 +94,28 @@ fn root_key_error(error: SealError) -> NodeError {
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let _notice = SlowStepNotice::for_data_directory(&path);
     let open_task = task::spawn_blocking(move || {
-        let storage = Storage::open(&path, Arc::new(NoopDiskHooks))?;
+        crate::allocator::adjust_to_memory_limit();
+        let storage = Storage::open(&path, Arc::new(NoopDiskHooks))
+            .map_err(|error| to_node_error(error, &path))?;
         super::startup::former_directory::warn_if_present(&path);
         let level_age = level_age::read(&storage.handle);
-        Ok::<_, OpenError>((storage, level_age))
+        Ok((storage, level_age))
     });
 
     open_task
         .await
         .map_err(|error| NodeError::ClusterComponent(error.into()))?
-        .map_err(|error| {
-            if error.is_disk_full() {
-                NodeError::DiskFull(Box::new(error))
-            } else {
-                NodeError::ClusterComponent(error.into())
-            }
-        })
+}
+
+/// Converts the failure to open the data directory at `path`. Blocks.
+fn to_node_error(error: OpenError, path: &Path) -> NodeError {
+    if !error.is_disk_full() {
+        NodeError::ClusterComponent(error.into())
+    } else if system::disk_space(path).is_ok_and(|disk| disk.lacks_inodes) {
+        NodeError::NoInodes(Box::new(error))
+    } else {
+        NodeError::DiskFull(Box::new(error))
+    }
 }
 
 /// Opens the data directory like [`open_storage`], but waits while its disk is full. Reports the

@@ -5,6 +5,7 @@
 //! files of a stopped node.
 
 mod actor_reply;
+mod allocator;
 mod audit_log;
 mod audited_run;
 mod cluster;

@@ -93,7 +93,11 @@ impl State {
         let possible_uses = 2 * key_count + versions.size();
         let use_bytes = uses.memory_bytes().max(possible_uses * USE_BYTES);
 
-        (record_bytes.iter().sum::<usize>() + use_bytes) as u64
+        // Requests are authorized with a copy of the policies and identities. After a Raft
+        // snapshot, a second copy is made before the first one is freed.
+        let authorizer_bytes = 2 * policies.memory_bytes() + identities.memory_bytes();
+
+        (record_bytes.iter().sum::<usize>() + use_bytes + authorizer_bytes) as u64
     }
 }
 

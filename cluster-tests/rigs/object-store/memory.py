@@ -5,6 +5,7 @@ Run it as root, through `scripts/testing/isolate.sh --loopback`, with an optimiz
 """
 
 import argparse
+import functools
 import itertools
 import json
 import re
@@ -316,6 +317,70 @@ def large_removal(nodes: LimitedCluster) -> None:
     nodes.until("new databases", lambda: all(map(rewrites, nodes.machines)))
 
 
+def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
+    """Lets one kind of data grow until the cluster is full. Then removes, restores, removes and purges it."""
+
+    def for_each(method: str, path: str, names: list[str], body: bytes = b"") -> Iterator[Call]:
+        return (Call(method, path + name, nodes.token if path.startswith("/v1/secret") else {}, body) for name in names)
+
+    def step(name: str, calls: Iterator[Call], streams: int = 30) -> None:
+        measure(nodes, name, lambda: print(nodes.send(calls, streams)))
+
+    few = [f"few-{number}" for number in range(16)]
+    many = (scattered_name(number) for number in itertools.count())
+    description = json.dumps({"description": "x" * 8000}).encode()
+    policy = json.dumps({"allow": [f"/v1/key/decrypt/{number}" for number in range(500)]}).encode()
+    names = {"versions": few, "large-secrets": few[:4]}.get(kind, [])
+    nodes.send(for_each("POST", "/v1/key/create/", few))
+
+    def growth() -> Iterator[list[Iterator[Call]]]:
+        while kind == "versions":
+            yield [for_each("POST", "/v1/key/rotate/", few * 20)]
+        while kind == "large-secrets":
+            yield [for_each("POST", "/v1/secret/data/", names * 10, SECRET)]
+        while True:
+            new = list(itertools.islice(many, 500 if kind in ("keys", "identities") else 40))
+            names.extend(new)
+            identities = (json.dumps({"identity": name.encode().hex()[-64:]}).encode() for name in new)
+            yield {
+                "keys": [for_each("POST", "/v1/key/create/", new)],
+                "attributes": [for_each("POST", "/v1/key/create/", new), for_each("POST", "/v1/key/edit/", new, description)],
+                "secrets": [for_each("POST", "/v1/secret/data/", new, SECRET)],
+                "policies": [for_each("POST", "/v1/policy/write/", new, policy)],
+                "identities": [(Call("POST", "/v1/policy/assign/many", body=body) for body in identities)],
+            }[kind]
+
+    nodes.send(for_each("POST", "/v1/policy/write/", ["many"], policy))
+    measure(nodes, kind, lambda: print(nodes.fill(growth(), streams=8)))
+    measure(nodes, "start of all nodes", nodes.kill_all)
+    measure(nodes, "snapshot save", nodes.save)
+
+    if kind in ("policies", "identities"):
+        step("removal", for_each("DELETE", "/v1/policy/delete/", ["many", *names * (kind == "policies")]))
+    else:
+        is_secret = kind.endswith("secrets")
+        remove, routes = ("/v1/secret/metadata/", "/v1/cluster/kv") if is_secret else ("/v1/key/delete/", "/v1/key")
+        for verb in ("restore", "purge"):
+            step("removal", for_each("DELETE", remove, names))
+            if is_secret:
+                targets = [(f"secret/{name}", {}) for name in names]
+            else:
+                targets = [(key["name"], {"id": key["id"]}) for key in json.loads(shell("kes key ls --deleted --json"))]
+            # A purge waits for the rewriting of the databases, so many must be in flight.
+            step(verb, (Call("POST", f"{routes}/{verb}/{name}", body=json.dumps(body).encode()) for name, body in targets), 200)
+        measure(nodes, "rewriting", lambda: nodes.until("new databases", lambda: all(map(rewrites, nodes.machines))))
+    shell("kes key create another")
+
+
+def edits(nodes: LimitedCluster) -> None:
+    """Writes much more than the state ever has, by replacing the descriptions of a few keys."""
+    nodes.send(Call("POST", f"/v1/key/create/k{number}") for number in range(16))
+    bodies = (json.dumps({"description": f"{number:08}" * 1000}).encode() for number in range(4000))
+    calls = (Call("POST", f"/v1/key/edit/k{number % 16}", body=body) for number, body in enumerate(bodies))
+    measure(nodes, "edits", lambda: print(nodes.send(calls, streams=8)))
+    measure(nodes, "start of all nodes", nodes.kill_all)
+
+
 @contextmanager
 def limited_cluster(mebibytes: int) -> Iterator[LimitedCluster]:
     groups = [MemoryGroup(f"node{number}", mebibytes) for number in (1, 2, 3)]
@@ -339,8 +404,12 @@ EVENTS: dict[str, tuple[int, Callable[[LimitedCluster], None]]] = {
     "rotations": (384, lambda nodes: loop(nodes, "rotations")),
     "deletions": (384, lambda nodes: loop(nodes, "deletions")),
     "secrets": (384, lambda nodes: loop(nodes, "secrets")),
-    "small-limit": (128, lambda nodes: loop(nodes, "secrets")),
     "large-removal": (256, large_removal),
+    "edits": (64, edits),
+    **{
+        kind + "-up-and-down": (128, functools.partial(grow_and_shrink, kind=kind))
+        for kind in ("keys", "versions", "attributes", "secrets", "large-secrets", "policies", "identities")
+    },
 }
 
 
@@ -349,10 +418,11 @@ def main() -> None:
     for program in ("kes", "minio", "mc"):
         parser.add_argument(program)
     parser.add_argument("event", choices=EVENTS)
+    parser.add_argument("--limit", type=int, help="the limit of the nodes in MiB, instead of the event's own")
     options = parser.parse_args()
 
     mebibytes, event = EVENTS[options.event]
-    with workspace(kes=options.kes, minio=options.minio, mc=options.mc), limited_cluster(mebibytes) as nodes:
+    with workspace(kes=options.kes, minio=options.minio, mc=options.mc), limited_cluster(options.limit or mebibytes) as nodes:
         event(nodes)
 
 

@@ -318,6 +318,7 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
         | PolicyChangeError::AdminConflict
         | PolicyChangeError::TooMany => 409,
         PolicyChangeError::TooLarge => 413,
+        PolicyChangeError::ClusterFull(_) => 507,
         PolicyChangeError::Propose(ProposeError::Cluster(ClusterError::Overloaded)) => {
             return OVERLOADED;
         }

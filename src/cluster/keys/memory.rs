@@ -21,7 +21,7 @@ pub(crate) fn memory_shortage(replica: &impl Replica) -> Option<String> {
         format!(
             "the cluster is full: a node needs {} MiB of memory for a start or a snapshot, and \
              '{}' may use {} MiB; give the nodes more memory, or keep a snapshot, and purge \
-             removed keys and secrets",
+             removed keys and secrets, or revoke unused access",
             needed.div_ceil(1 << 20),
             limit.member,
             limit.bytes >> 20

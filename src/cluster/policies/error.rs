@@ -67,6 +67,9 @@ pub enum PolicyChangeError {
     /// The cluster has reached its limit of policies or identities.
     #[error("limit of policies or identities reached")]
     TooMany,
+    /// A member has no memory for another policy or identity.
+    #[error("{0}")]
+    ClusterFull(String),
     /// The cluster rejected the change, or did not commit it in time.
     #[error(transparent)]
     Propose(ProposeError),

@@ -11,6 +11,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::memory;
+
 use super::DATA_FILE;
 use super::engine_sync::{self, DataFile};
 use crate::db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
@@ -20,16 +22,19 @@ use crate::error::{DbError, to_io_error};
 /// replication reads the newest entries.
 const DB_CACHE_BYTES: u64 = 4 << 20;
 
-/// Number of scanned bytes after which a scan makes a dummy lookup, so that sled evicts pages.
+/// Number of read or written bytes for which a dummy lookup is made, so that sled evicts pages.
 ///
-/// sled's cache has 256 parts, and evicts pages from a part only after 64 accesses to it. A scan
-/// accesses each page only once, so sled would keep 16,000 pages of up to 68 KiB in memory. The
-/// dummy lookups count as accesses, and limit that to about 32 MiB.
-const SCAN_BYTES_PER_ACCESS: usize = 2 << 10;
+/// sled's cache has 256 parts, and evicts pages from a part only after 64 accesses to it. A scan or
+/// a series of writes accesses each page only a few times, so sled would keep thousands of pages of
+/// up to 68 KiB in memory. The dummy lookups count as accesses, and limit that to about 32 MiB.
+pub(super) const BYTES_PER_ACCESS: usize = 2 << 10;
 
-/// Number of removals after which the removal of a tree waits for the disk. sled would otherwise
-/// queue its writes in memory without a limit.
-const REMOVALS_PER_SYNC: usize = 16 << 10;
+/// Replaces [`BYTES_PER_ACCESS`] under a small memory limit, for a cache of about 4 MiB.
+const BYTES_PER_ACCESS_IF_MEMORY_IS_SCARCE: usize = 256;
+
+/// Number of removed bytes after which the removal of a tree waits for the disk. sled would
+/// otherwise queue its writes in memory without a limit.
+const REMOVED_BYTES_PER_SYNC: usize = 2 << 20;
 
 /// Interval at which sled's background thread flushes and reclaims space. No acknowledgement relies
 /// on these flushes.
@@ -45,6 +50,14 @@ struct SledDatabase {
     db: sled::Db,
     /// Handle through which `engine_sync` syncs the data file. It remembers a failed sync.
     file: Arc<DataFile>,
+    bytes_per_access: usize,
+}
+
+#[derive(Clone)]
+pub(super) struct SledTree {
+    pub(super) tree: sled::Tree,
+    /// See [`BYTES_PER_ACCESS`].
+    pub(super) bytes_per_access: usize,
 }
 
 impl Engine for SledEngine {
@@ -76,7 +89,16 @@ impl Engine for SledEngine {
         let file = File::open(path.join(DATA_FILE))
             .and_then(DataFile::register)
             .map_err(EngineOpenFailure::Io)?;
-        Ok(Box::new(SledDatabase { db, file }))
+        let bytes_per_access = if memory::is_scarce() {
+            BYTES_PER_ACCESS_IF_MEMORY_IS_SCARCE
+        } else {
+            BYTES_PER_ACCESS
+        };
+        Ok(Box::new(SledDatabase {
+            db,
+            file,
+            bytes_per_access,
+        }))
     }
 
     fn syncs_before_overwriting(&self) -> bool {
@@ -87,16 +109,23 @@ impl Engine for SledEngine {
 
 impl Database for SledDatabase {
     fn open_tree(&self, name: &str) -> Result<Arc<dyn Tree>, DbError> {
-        Ok(Arc::new(self.db.open_tree(name)?))
+        Ok(Arc::new(SledTree {
+            tree: self.db.open_tree(name)?,
+            bytes_per_access: self.bytes_per_access,
+        }))
     }
 
     fn drop_tree(&self, name: &str) -> Result<(), DbError> {
         // Empty the tree first, because sled keeps all of its pages in memory while it drops them.
         if self.tree_names().iter().any(|existing| existing == name) {
-            let tree = self.db.open_tree(name)?;
-            for (key, count) in tree.iter().keys().zip(1_usize..) {
-                tree.remove(key?)?;
-                if count.is_multiple_of(REMOVALS_PER_SYNC) {
+            let tree = self.open_tree(name)?;
+            let mut unsynced_bytes = 0;
+            for pair in tree.range(&[]) {
+                let (key, value) = pair?;
+                unsynced_bytes += key.len() + value.len();
+                tree.apply((key, None))?;
+                if unsynced_bytes >= REMOVED_BYTES_PER_SYNC {
+                    unsynced_bytes = 0;
                     self.sync()?;
                 }
             }
@@ -122,48 +151,65 @@ impl Database for SledDatabase {
     }
 }
 
-impl Tree for sled::Tree {
+impl SledTree {
+    /// Makes the dummy lookups of `key` for `bytes`, and returns the bytes that remain uncounted.
+    fn count_accesses(&self, key: &[u8], bytes: usize) -> Result<usize, DbError> {
+        for _ in 0..bytes / self.bytes_per_access {
+            self.tree.contains_key(key)?;
+        }
+        Ok(bytes % self.bytes_per_access)
+    }
+}
+
+impl Tree for SledTree {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
-        // `Self::get` is sled's own method, which takes precedence over that of this trait.
-        Ok(Self::get(self, key)?.map(|value| value.to_vec()))
+        Ok(self.tree.get(key)?.map(|value| value.to_vec()))
     }
 
     fn range(&self, start: &[u8]) -> TreeRange {
         let tree = self.clone();
         let mut bytes = 0;
-        Box::new(Self::range(self, start..).map(move |pair| {
+        Box::new(self.tree.range(start..).map(move |pair| {
             let (key, value) = pair?;
-            bytes += key.len() + value.len();
-            // The lookups only make sled evict pages; see `SCAN_BYTES_PER_ACCESS`.
-            while bytes >= SCAN_BYTES_PER_ACCESS {
-                bytes -= SCAN_BYTES_PER_ACCESS;
-                tree.contains_key(&key)?;
-            }
+            bytes = tree.count_accesses(&key, bytes + key.len() + value.len())?;
             Ok((key.to_vec(), value.to_vec()))
         }))
     }
 
     fn last_key(&self) -> Result<Option<Vec<u8>>, DbError> {
-        Ok(self.last()?.map(|(key, _)| key.to_vec()))
+        Ok(self.tree.last()?.map(|(key, _)| key.to_vec()))
     }
 
     fn apply(&self, (key, value): TreeChange) -> Result<(), DbError> {
-        match value {
-            Some(value) => self.insert(key, value)?,
-            None => self.remove(key)?,
+        let new_bytes = value.as_ref().map_or(0, Vec::len);
+        let old = match value {
+            Some(value) => self.tree.insert(&key, value)?,
+            None => self.tree.remove(&key)?,
         };
-        Ok(())
+
+        let old_bytes = old.map_or(0, |old| old.len());
+        self.count_accesses(&key, new_bytes.max(old_bytes))
+            .map(drop)
     }
 
     fn apply_all(&self, changes: Vec<TreeChange>) -> Result<(), DbError> {
         let mut batch = sled::Batch::default();
+        let mut large_changes = Vec::new();
         for (key, value) in changes {
+            // A removal loads a page too, whose size is unknown.
+            let bytes = value.as_ref().map_or(self.bytes_per_access, Vec::len);
+            if bytes >= self.bytes_per_access {
+                large_changes.push((key.clone(), bytes));
+            }
             match value {
                 Some(value) => batch.insert(key, value),
                 None => batch.remove(key),
             }
         }
 
-        Ok(self.apply_batch(batch)?)
+        self.tree.apply_batch(batch)?;
+        large_changes
+            .into_iter()
+            .try_for_each(|(key, bytes)| self.count_accesses(&key, bytes).map(drop))
     }
 }

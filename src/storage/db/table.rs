@@ -4,8 +4,8 @@
 //! which one atomic batch writes:
 //!
 //! ```text
-//! key   = length of the user's key (2, big endian) ‖ user's key ‖ number of the part (2, big endian)
-//! value = how many parts there are (2, big endian) ‖ bytes of the part
+//! key   = length of the user's key (2, big endian) ‖ user's key ‖ number of the part (2, big
+//! endian) value = how many parts there are (2, big endian) ‖ bytes of the part
 //! ```
 //!
 //! The *user's key* is the key that the caller of [`Table`] passes, and the numbers in parentheses
@@ -19,7 +19,7 @@ use keswick_base::limits::ENCODED_BYTES_MAX;
 
 use crate::db::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
 use crate::error::DbError;
-use crate::limits::{DB_BATCH_BYTES, DB_VALUE_BYTES_MAX};
+use crate::limits::{DB_ATOMIC_BATCH_BYTES, DB_VALUE_BYTES_MAX};
 
 /// Size of the header before the content of each part.
 const PART_HEADER_BYTES: usize = 2;
@@ -119,7 +119,7 @@ impl Table {
         for pair in pairs {
             let (key, value) = pair.borrow();
             batch.put(self, key, value)?;
-            if batch.bytes() >= DB_BATCH_BYTES {
+            if batch.bytes() >= DB_ATOMIC_BATCH_BYTES {
                 self.apply(std::mem::take(&mut batch))?;
             }
         }

@@ -3,12 +3,16 @@
 use std::time::{Duration, Instant};
 
 use super::*;
+use crate::db::sled_engine::{BYTES_PER_ACCESS, SledTree};
 
 fn table() -> (tempfile::TempDir, sled::Db, Table) {
     let folder = tempfile::tempdir().expect("folder");
     let db = sled::Config::new().path(folder.path()).open().expect("db");
-    let table = Table::new("t", Arc::new(db.open_tree("t").expect("tree")));
-    (folder, db, table)
+    let tree = SledTree {
+        tree: db.open_tree("t").expect("tree"),
+        bytes_per_access: BYTES_PER_ACCESS,
+    };
+    (folder, db, Table::new("t", Arc::new(tree)))
 }
 
 fn value(bytes: usize) -> Vec<u8> {
