@@ -11,5 +11,6 @@ mod largest_inputs;
 mod transit;
 mod transit_digests;
 mod transit_keys;
+mod transit_paths;
 mod transit_requests;
 mod transit_tokens;

@@ -111,6 +111,8 @@ async fn a_mount_with_a_slash_is_redirected_without_a_change_of_the_method() {
             "/v1/secret/metadata/?list=true",
         ),
         ("/transit/encrypt/k", 307, "/v1/transit/encrypt/k"),
+        ("secret/data/b/..//a%2Db", 307, "/v1/secret/data/a%2Db"),
+        ("./transit/encrypt/k", 307, "/v1/transit/encrypt/k"),
         ("/key/create/k", 301, "/v1/key/create/k"),
     ] {
         let response = client.send("POST", path, &Value::Null).await;

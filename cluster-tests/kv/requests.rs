@@ -179,9 +179,9 @@ async fn a_request_beyond_a_limit_gets_400_and_changes_nothing() {
 
     for path in [
         &*"p".repeat(194),
-        "b/../a",
         "b/%2e%2e/a",
-        "/a",
+        "../../key/describe/a",
+        "%2Fa",
         "%2561",
         "%zz",
         "not%20found",

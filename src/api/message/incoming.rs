@@ -23,7 +23,7 @@ use crate::settings::PortApis;
 pub struct RequestHead<'a> {
     /// HTTP method.
     pub method: &'a str,
-    /// Percent-encoded path.
+    /// Percent-encoded path. The handlers of the Vault API get a head with the decoded path.
     pub path: &'a str,
     /// Query string, without the `?`.
     pub query: Option<&'a str>,
@@ -63,6 +63,14 @@ pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<&'a st
         .split('&')
         .filter_map(|pair| pair.split_once('='))
         .find(|(key, _)| *key == name)
+        .map(|(_, value)| value)
+        .filter(|value| !value.is_empty())
+}
+
+/// Like [`parameter`], but percent-decodes the value.
+pub(crate) fn decoded_parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a, str>> {
+    form_urlencoded::parse(query?.as_bytes())
+        .find(|(key, _)| key == name)
         .map(|(_, value)| value)
         .filter(|value| !value.is_empty())
 }

@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_decode_str;
+
 /// Removes empty, `.` and `..` segments from the encoded `path`, and keeps a trailing slash.
 /// Borrows `path` if it is already clean.
 pub(crate) fn clean(path: &str) -> Cow<'_, str> {
@@ -40,7 +42,7 @@ pub(crate) fn clean(path: &str) -> Cow<'_, str> {
 ///
 /// Hot path: scans the bytes once, because splitting the path into segments costs several times as
 /// much.
-fn is_clean(path: &str) -> bool {
+pub(crate) fn is_clean(path: &str) -> bool {
     let mut rest = path.as_bytes();
     while let [byte, after @ ..] = rest {
         // The patterns are, in order: an empty segment, `.` at the end or before a slash, and `..`
@@ -65,23 +67,13 @@ pub(crate) fn decode(text: &str) -> Option<Cow<'_, str>> {
         return Some(Cow::Borrowed(text));
     }
 
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes().iter();
-    while let Some(&byte) = rest.next() {
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-
-        let high = char::from(*rest.next()?).to_digit(16)?;
-        let low = char::from(*rest.next()?).to_digit(16)?;
-        bytes.push(u8::try_from(high * 16 + low).ok()?);
-    }
-
-    Some(match String::from_utf8(bytes) {
-        Ok(text) => Cow::Owned(text),
-        Err(error) => Cow::Owned(String::from_utf8_lossy(error.as_bytes()).into_owned()),
-    })
+    // The library keeps a malformed escape as it is.
+    let is_escape = |rest: &str| {
+        let digits = rest.as_bytes().first_chunk::<2>();
+        digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    };
+    let is_valid = text.split('%').skip(1).all(is_escape);
+    is_valid.then(|| percent_decode_str(text).decode_utf8_lossy())
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use super::{data_reply, invalid_request, no_content, settings};
 use crate::context::Api;
 use crate::handlers::key::listing_reply;
 use crate::message::error::ApiError;
-use crate::message::incoming::{Body, RequestHead, parameter};
+use crate::message::incoming::{Body, RequestHead, decoded_parameter, parameter};
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
 
@@ -331,8 +331,8 @@ fn check_min_decryption_version(
 
 pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
-    let after = parameter(request.head.query, "after").unwrap_or_default();
-    let listing = api.keys().list_allowed(permission, after).await?;
+    let after = decoded_parameter(request.head.query, "after").unwrap_or_default();
+    let listing = api.keys().list_allowed(permission, &after).await?;
     let is_complete = listing.continue_at.is_empty();
     let mut names = listing.names;
 

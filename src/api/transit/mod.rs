@@ -14,6 +14,7 @@ mod jwt_login;
 mod keys;
 mod kv;
 mod login;
+mod path;
 mod route;
 mod signing;
 mod system;
@@ -29,6 +30,7 @@ use serde::de::DeserializeOwned;
 
 use crate::limits::{TRANSIT_BODY_BYTES_MAX, TRANSIT_DECRYPT_BODY_BYTES_MAX};
 
+use self::path::VaultPath;
 pub(crate) use self::route::listed_routes;
 use self::route::{TransitOperation, TransitRoute};
 use crate::context::Api;
@@ -45,38 +47,37 @@ use crate::route::{Route, index_of};
 const SETTINGS_BYTES_MAX: usize = 4096;
 
 /// A request that gets a response in Vault's format.
-pub(crate) enum VaultRequest<'a> {
-    /// The request has this route.
-    Routed(TransitRoute<'a>),
-    /// No handler serves the request.
-    Unserved,
+pub(crate) struct VaultRequest<'a> {
+    path: VaultPath<'a>,
+    /// `None` if no handler serves the request.
+    route: Option<TransitRoute>,
 }
 
 /// Finds the Vault route for a request. Returns `None` if the request belongs to another API.
 pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<VaultRequest<'a>> {
+    let path = VaultPath::parse(head.path);
     let routes = api.routes.load();
-    // Even if this API is disabled or lacks the path, a Vault client gets a Vault response.
-    let without_route =
-        || unserved::needs_vault_response(api, head).then_some(VaultRequest::Unserved);
-    let Some(settings) = routes.transit() else {
-        return without_route();
+    let settings = routes.transit();
+    let Some(settings) = settings.filter(|settings| settings.has(&path.decoded)) else {
+        // Even if this API is disabled or lacks the path, a Vault client gets a Vault response.
+        return unserved::needs_vault_response(api, head, &path)
+            .then_some(VaultRequest { path, route: None });
     };
 
-    // The first check doesn't decode the path, so it misses a KV mount whose name is
-    // percent-encoded. The second check covers that case.
-    let may_have_route =
-        settings.has(head.path) || unserved::is_vault_request_outside_kes_api(api, head);
-    if !may_have_route {
-        return without_route();
-    }
+    let route = if path.fault.is_some() || unserved::has_namespace(head) {
+        None
+    } else {
+        let head = with_path(head, &path.decoded);
+        settings
+            .find(&head)
+            .or_else(|| route::find_login(&routes.logins, &head))
+    };
+    Some(VaultRequest { path, route })
+}
 
-    let found = settings
-        .find(head)
-        .or_else(|| route::find_login(&routes.logins, head));
-    Some(match found {
-        Some(found) if !unserved::has_namespace(head) => VaultRequest::Routed(found),
-        _ => VaultRequest::Unserved,
-    })
+/// Returns a copy of `head` with another `path`.
+fn with_path<'a>(head: &RequestHead<'a>, path: &'a str) -> RequestHead<'a> {
+    RequestHead { path, ..*head }
 }
 
 /// Rejects a request that has arrived at the port of another API.
@@ -105,14 +106,17 @@ pub(crate) async fn respond(
 
     let reject = || {
         api.metrics.count_rejection(Rejection::Route);
-        unserved::reject(api, head, &peer)
+        unserved::reject(api, head, &vault_request.path, &peer)
     };
-    let VaultRequest::Routed(mut found) = vault_request else {
+    let Some(mut found) = vault_request.route else {
         return reject();
     };
     let Some(index) = index_of(found.kes_operation) else {
         return reject();
     };
+
+    // The handlers must see the path from which routing has derived the permission.
+    let head = &with_path(head, &vault_request.path.decoded);
 
     // For `verify`, the body decides which permission is needed.
     if let TransitOperation::Verify(arguments) = found.call {
@@ -146,8 +150,8 @@ fn identifying_token<'a>(request: &VaultRequest<'_>, head: &RequestHead<'a>) -> 
 
     // A client that logs in with its certificate has no token yet, and may send an empty one.
     let is_certificate_login = matches!(
-        request,
-        VaultRequest::Routed(found) if found.call == TransitOperation::LogInByCertificate
+        &request.route,
+        Some(found) if found.call == TransitOperation::LogInByCertificate
     );
     if is_certificate_login && token.is_empty() {
         return None;

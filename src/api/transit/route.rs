@@ -1,4 +1,4 @@
-//! Maps the paths of the Vault API to operations.
+//! Maps the paths of the Vault API to operations. All paths here are percent-decoded.
 
 use std::borrow::Cow;
 
@@ -8,8 +8,7 @@ use keswick_wire::routes;
 use keswick_wire::transit::weak;
 
 use super::kv::route::{self as kv, KV_ROUTES, KvMatch, KvOperation, split_mount};
-use crate::message::incoming::{RequestHead, parameter};
-use crate::message::path;
+use crate::message::incoming::{RequestHead, decoded_parameter, parameter};
 use crate::route::{Operation, ROUTES, index_of};
 use crate::route_list::{FrontEnd, HASH_PATH, ListedRoute, RANDOM_PATH};
 use crate::settings::TransitSettings;
@@ -212,12 +211,12 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
 }
 
 /// A Vault request, translated to the KES API.
-pub(crate) struct TransitRoute<'a> {
+pub(crate) struct TransitRoute {
     pub(super) call: TransitOperation,
     /// The equivalent operation of the KES API.
     pub(super) kes_operation: Operation,
     /// The equivalent path in the KES API, percent-decoded.
-    pub(super) path: Cow<'a, str>,
+    pub(super) path: Cow<'static, str>,
 }
 
 impl TransitOperation {
@@ -296,8 +295,7 @@ impl TransitOperation {
 }
 
 impl TransitSettings {
-    /// Returns whether the percent-encoded `path` belongs to the Vault API, even if no handler
-    /// serves it.
+    /// Returns whether `path` belongs to the Vault API, even if no handler serves it.
     pub(super) fn has(&self, path: &str) -> bool {
         path.strip_prefix("/v1/").is_some_and(|rest| {
             rest.starts_with("sys/")
@@ -317,7 +315,7 @@ impl TransitSettings {
 
     /// Translates a Vault request to the KES API. Returns `None` if no handler serves the request
     /// path.
-    pub(super) fn find<'a>(&self, head: &RequestHead<'a>) -> Option<TransitRoute<'a>> {
+    pub(super) fn find(&self, head: &RequestHead<'_>) -> Option<TransitRoute> {
         let path = head.path.strip_prefix("/v1/")?;
         let method = match head.method {
             "POST" => "PUT",
@@ -327,18 +325,17 @@ impl TransitSettings {
         if let Some(subpath) = self.strip_mount(path) {
             return find_below_mount(head, method, subpath);
         }
-        find_server_route(head, method, path)
-            .or_else(|| self.find_for_kv(head, method, &path::decode(path)?))
+        find_server_route(head, method, path).or_else(|| self.find_for_kv(head, method, path))
     }
 
-    /// Translates a request for a secret or for the description of a mount. `path` is decoded, and
-    /// doesn't include `/v1/`.
-    fn find_for_kv<'a>(
+    /// Translates a request for a secret or for the description of a mount. `path` doesn't
+    /// include `/v1/`.
+    fn find_for_kv(
         &self,
-        head: &RequestHead<'a>,
+        head: &RequestHead<'_>,
         method: &str,
         path: &str,
-    ) -> Option<TransitRoute<'a>> {
+    ) -> Option<TransitRoute> {
         if method == "GET" && self.described_mount(path).is_some() {
             return Some(transit_route(TransitOperation::ReadMount, ""));
         }
@@ -357,7 +354,7 @@ impl TransitSettings {
     }
 
     /// Returns the mount that a request asks about, such as `secret` for `sys/mounts/secret`, or
-    /// `None` for any other request. `path` is decoded, and doesn't include `/v1/`.
+    /// `None` for any other request. `path` doesn't include `/v1/`.
     pub(super) fn described_mount<'a>(&'a self, path: &'a str) -> Option<&'a str> {
         let split = |path| split_mount(&self.kv_mounts, path).or(split_mount(&self.mounts, path));
         if let Some(subpath) = path.strip_prefix("sys/internal/ui/mounts/") {
@@ -380,11 +377,7 @@ fn if_method_allowed(is_allowed: bool, call: TransitOperation) -> TransitOperati
 
 /// Translates a request for one of the [`SERVER_ROUTES`]. Returns `None` if none has this `path`,
 /// which doesn't include `/v1/`.
-fn find_server_route<'a>(
-    head: &RequestHead<'a>,
-    method: &str,
-    path: &str,
-) -> Option<TransitRoute<'a>> {
+fn find_server_route(head: &RequestHead<'_>, method: &str, path: &str) -> Option<TransitRoute> {
     let &(expected, _, call) = SERVER_ROUTES
         .iter()
         .find(|(_, route_path, _)| *route_path == path)?;
@@ -394,18 +387,14 @@ fn find_server_route<'a>(
     // No policy is checked for the `auth/` routes, so logs and audit records can show their real
     // paths. The `sys/` routes are recorded under the path of their KES operation.
     if path.starts_with("auth/") {
-        route.path = Cow::Borrowed(head.path);
+        route.path = Cow::Owned(head.path.to_owned());
     }
     Some(route)
 }
 
 /// Translates a request for `subpath` below a transit mount. Returns `None` if no route has that
 /// path.
-fn find_below_mount<'a>(
-    head: &RequestHead<'a>,
-    method: &str,
-    subpath: &str,
-) -> Option<TransitRoute<'a>> {
+fn find_below_mount(head: &RequestHead<'_>, method: &str, subpath: &str) -> Option<TransitRoute> {
     if matches!(subpath, "keys" | "keys/") {
         let is_listing = method == "LIST" || (method == "GET" && wants_list(head));
         let call = if_method_allowed(is_listing, TransitOperation::ListKeys);
@@ -413,7 +402,7 @@ fn find_below_mount<'a>(
     }
 
     if let Some((call, name)) = find_key_route(method, subpath) {
-        return Some(transit_route(call, &path::decode(name)?));
+        return Some(transit_route(call, name));
     }
 
     let (call, name) = route_with_arguments(subpath)?;
@@ -422,10 +411,10 @@ fn find_below_mount<'a>(
         _ => "PUT",
     };
     let call = if_method_allowed(method == expected, call);
-    Some(transit_route(call, &path::decode(name)?))
+    Some(transit_route(call, name))
 }
 
-/// Returns the operation and the encoded key name if one of the [`KEY_ROUTES`] has this `subpath`.
+/// Returns the operation and the key name if one of the [`KEY_ROUTES`] has this `subpath`.
 /// The operation is `Unsupported` if all such routes have another method.
 fn find_key_route<'a>(method: &str, subpath: &'a str) -> Option<(TransitOperation, &'a str)> {
     let mut with_other_method = None;
@@ -451,7 +440,7 @@ pub(super) fn login_mount<'a>(logins: &'a Logins, path: &str) -> Option<&'a Moun
 
 /// Returns the route of a login with a JWT, or `None` for other requests. Logs and audit records
 /// show its real path.
-pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<TransitRoute<'a>> {
+pub(super) fn find_login(logins: &Logins, head: &RequestHead<'_>) -> Option<TransitRoute> {
     login_mount(logins, head.path)?;
 
     let call = match head.method {
@@ -461,7 +450,7 @@ pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<
     Some(TransitRoute {
         call,
         kes_operation: call.operation(),
-        path: Cow::Borrowed(head.path),
+        path: Cow::Owned(head.path.to_owned()),
     })
 }
 
@@ -485,7 +474,7 @@ fn route_with_arguments(subpath: &str) -> Option<(TransitOperation, &str)> {
 }
 
 /// Translates `call` to the KES API. `name` is its key, list pattern or secret, if it has one.
-pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRoute<'a> {
+pub(super) fn transit_route(call: TransitOperation, name: &str) -> TransitRoute {
     let operation = call.operation();
     let path = match operation {
         Operation::Key(operation) => Cow::Owned(operation.path_of(name)),
@@ -512,7 +501,7 @@ fn wants_list(head: &RequestHead<'_>) -> bool {
 /// Builds a KES list pattern that matches all keys. The listing resumes at the `after` query
 /// parameter, if present.
 fn pattern(head: &RequestHead<'_>) -> String {
-    match parameter(head.query, "after") {
+    match decoded_parameter(head.query, "after") {
         Some(name) => format!("*~{name}"),
         None => "*".to_owned(),
     }
@@ -569,16 +558,16 @@ mod tests {
             ),
             (
                 "GET",
-                "kms/transit/keys/k%2Dx",
+                "kms/transit/keys/k-x",
                 TransitOperation::ReadKey,
                 "/v1/key/describe/k-x",
             ),
             // An invalid name is rejected later, by the check that all APIs share.
             (
                 "GET",
-                "kms/transit/keys/a%2Fb",
+                "kms/transit/keys/a%2Db",
                 TransitOperation::ReadKey,
-                "/v1/key/describe/a/b",
+                "/v1/key/describe/a%2Db",
             ),
             (
                 "LIST",
@@ -588,7 +577,7 @@ mod tests {
             ),
             (
                 "GET",
-                "kms/transit/keys/?list=True&after=k",
+                "kms/transit/keys/?list=True&after=%6B",
                 TransitOperation::ListKeys,
                 "/v1/key/list/*~k",
             ),
@@ -614,7 +603,6 @@ mod tests {
             "kms/transit/export/encryption-key/k/1",
             "kms/transit/encrypt/a/b",
             "kms/transit/datakey/other/k",
-            "kms/transit/encrypt/%zz",
             "sys/mounts/other",
             "auth/token/create-orphan",
         ] {

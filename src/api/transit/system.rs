@@ -11,7 +11,6 @@ use super::{data_reply, invalid_request};
 use crate::context::Api;
 use crate::message::error::ApiError;
 use crate::message::incoming::parameter;
-use crate::message::path;
 use crate::message::reply::Reply;
 use crate::phase;
 use crate::request::routed_request::RoutedRequest;
@@ -125,11 +124,10 @@ pub(super) async fn mount(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     require_known_identity(api, request).await?;
 
     let routes = api.routes.load();
-    let path = path::decode(request.head.path).unwrap_or_default();
     let (mount, mut engine) = routes
         .transit()
         .and_then(|settings| {
-            let mount = settings.described_mount(path.strip_prefix("/v1/")?)?;
+            let mount = settings.described_mount(request.head.path.strip_prefix("/v1/")?)?;
             Some((mount, engine(settings, mount)))
         })
         .ok_or(invalid_request("a reload has removed the mount"))?;

@@ -26,7 +26,7 @@ use crate::route::index_of;
 /// has found `hmac_route`.
 pub(super) async fn respond(
     api: &Api,
-    hmac_route: TransitRoute<'_>,
+    hmac_route: TransitRoute,
     arguments: PathArguments,
     head: &RequestHead<'_>,
     peer: &Peer,
@@ -45,7 +45,7 @@ pub(super) async fn respond(
         return no_route(head.path);
     };
 
-    let allows = |route: &TransitRoute<'_>| {
+    let allows = |route: &TransitRoute| {
         peer.identity
             .as_ref()
             .is_ok_and(|client| api.authorizer.authorize(client, &route.path).is_ok())
