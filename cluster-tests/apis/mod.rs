@@ -8,6 +8,7 @@ mod aws_requests;
 mod aws_secrets;
 mod kubernetes_kms;
 mod largest_inputs;
+mod rejected_uses;
 mod transit;
 mod transit_digests;
 mod transit_keys;

@@ -469,3 +469,16 @@ async fn timed_requests_to_distant_servers_are_not_hedged() {
         "{hedges}"
     );
 }
+
+#[test]
+fn a_sidecar_reports_the_key_names_that_it_rejects() {
+    let (cluster, _node) = NewCluster::running();
+    let sidecar = start_sidecar(&cluster, "");
+    let client = application(&cluster, sidecar.port);
+    for name in ["minio.prod", "alias/minio-shop"] {
+        let request = Request::new("PUT", &format!("/v1/key/generate/{name}")).body("{}");
+        assert_eq!(send(&client, &request).0, 400);
+        sidecar.until_logged(&[&format!("'{name}' is rejected")]);
+        cluster.until_printed("kes diagnose --sidecar copy", name);
+    }
+}

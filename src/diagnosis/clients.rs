@@ -109,6 +109,7 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         | Kind::BadCiphertext
         | Kind::Denied
         | Kind::InvalidBody
+        | Kind::InvalidRequest
         | Kind::UnservedRequest
             if count >= REPEATED_COUNT_MIN =>
         {
@@ -160,6 +161,10 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         }
         Kind::Handshake => "see 'KesTlsHandshakeFailures' in repair/alerts.md",
         Kind::InvalidBody => "correct the client; the error log has the paths of its requests",
+        Kind::InvalidRequest => {
+            "correct the key name or the parameters in the client; for an object store, check the \
+             key IDs of its uploads and buckets"
+        }
         Kind::UnservedRequest => {
             "correct the client or the node; see 'Differences from Vault' in \
              connect/vault-transit.md, or 'Requests' and 'Limits' in connect/kv.md"

@@ -401,6 +401,9 @@ pub enum ClientProblemKind {
     UnservedRequest,
     /// The client has too many listings, or requests for metrics or a status, in progress.
     BusyClient,
+    /// The client's use of a key or a KV secret is rejected for another reason, such as an invalid
+    /// name or parameter.
+    InvalidRequest,
     /// The server causes the problem, or only a newer release knows this kind.
     #[default]
     #[serde(other)]
@@ -409,7 +412,7 @@ pub enum ClientProblemKind {
 
 impl ClientProblemKind {
     /// All kinds except [`Self::Other`], in the order of their declaration.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::RemovedKey,
         Self::DisabledKey,
         Self::MissingKey,
@@ -421,6 +424,7 @@ impl ClientProblemKind {
         Self::InvalidBody,
         Self::UnservedRequest,
         Self::BusyClient,
+        Self::InvalidRequest,
     ];
 
     /// Returns the name used in JSON, log records and metrics.
@@ -437,6 +441,7 @@ impl ClientProblemKind {
             Self::InvalidBody => "invalid_body",
             Self::UnservedRequest => "unserved_request",
             Self::BusyClient => "busy_client",
+            Self::InvalidRequest => "invalid_request",
             Self::Other => "other",
         }
     }

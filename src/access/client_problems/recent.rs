@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::truncate;
-use keswick_base::text::redaction::redact_keys;
+use keswick_base::text::redaction::{redact_keys, redact_name};
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 use super::{ClientProblem, KeyPart, entry_of};
@@ -19,6 +19,9 @@ pub(super) const CLIENTS_PER_KIND_MAX: usize = 10;
 
 /// Maximum number of key names in a summary.
 const KEYS_MAX: usize = 5;
+
+/// Maximum length of a key name in a summary. Only an invalid name is longer.
+const KEY_BYTES_MAX: usize = 256;
 
 /// Maximum length of the message in a summary.
 const MESSAGE_BYTES_MAX: usize = 512;
@@ -60,6 +63,11 @@ impl RecentProblems {
         }
         *latest = now;
 
+        // An invalid name can be any text, even a key that the client has put in the wrong place.
+        let key = problem
+            .key
+            .map(|name| truncate(&redact_name(name), KEY_BYTES_MAX).to_owned());
+
         // Only the count and the key names accumulate. The other fields describe the latest
         // problem.
         summary.count += 1;
@@ -67,12 +75,12 @@ impl RecentProblems {
         summary.occurred_at = Some(Timestamp::now());
         summary.version = problem.part.version();
         summary.whole_key = match problem.part {
-            KeyPart::Whole => problem.key.map(str::to_owned),
+            KeyPart::Whole => key.clone(),
             KeyPart::Version(_) | KeyPart::Unknown => None,
         };
         truncate(problem.message, MESSAGE_BYTES_MAX).clone_into(&mut summary.message);
         if summary.keys.len() < KEYS_MAX {
-            summary.keys.extend(problem.key.map(str::to_owned));
+            summary.keys.extend(key);
         }
 
         summary.count

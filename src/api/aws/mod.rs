@@ -31,6 +31,7 @@ use keswick_crypto::signing_secret::{SecretAge, is_created_by_server, secret_of}
 use keswick_keys::{Hmac, HmacWithCreator, KeyError, MacWithCreator};
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::aws_kms::{AwsCryptoResponse, AwsRequest};
+use keswick_wire::diagnosis::ClientProblemKind;
 
 use self::call::{AwsOperation, OPERATIONS, Target};
 use self::signature::{Authorization, SignedRequest};
@@ -40,6 +41,7 @@ use crate::message::error::ApiError;
 use crate::message::incoming::{Body, BodyReceiver, Client, ReceivedBody, RequestHead};
 use crate::message::reply::Reply;
 use crate::request::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
+use crate::request::key_problems::report_unrouted;
 use crate::request::routed_request::RoutedRequest;
 use crate::route::{Operation, Route, index_of};
 use crate::route_list::{FrontEnd, ListedRoute};
@@ -107,7 +109,7 @@ pub(crate) async fn respond(
         aws_operation,
         target,
         bytes,
-    } = match receive_request(head, receiver).await {
+    } = match receive_request(api, head, client, receiver).await {
         Ok(parsed) => parsed,
         Err(reply) => return reply,
     };
@@ -178,7 +180,9 @@ pub(crate) async fn respond(
 /// Reads and parses the body of a request. Returns the error response if the operation is unknown
 /// or the body is invalid.
 async fn receive_request(
+    api: &Api,
     head: &RequestHead<'_>,
+    client: &Client<'_>,
     receiver: &mut impl BodyReceiver,
 ) -> Result<ParsedRequest, Reply> {
     let named_operation = head
@@ -188,11 +192,15 @@ async fn receive_request(
     let limit = named_operation.map_or(BODY_BYTES_MAX, body_limit);
     let body = receiver.receive(limit, REQUEST_BODY_TIMEOUT).await;
     let Some(named_operation) = named_operation else {
+        if let Body::Complete(bytes) = body {
+            Box::pin(report(api, head, client, &bytes, "is not supported")).await;
+        }
         return Err(error::unknown_operation());
     };
 
     let bytes = complete_body(head, body).map_err(|error| named_operation.error_reply(&error))?;
     let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
+        Box::pin(report(api, head, client, &bytes, "has an invalid body")).await;
         return Err(named_operation.error_reply(&ApiError::InvalidBody));
     };
 
@@ -203,6 +211,21 @@ async fn receive_request(
         target: aws_operation.target(fields),
         bytes,
     })
+}
+
+/// Reports the `problem` of a request that has no KES path, if a known client has signed it.
+async fn report(
+    api: &Api,
+    head: &RequestHead<'_>,
+    client: &Client<'_>,
+    body: &[u8],
+    problem: &str,
+) {
+    let signer = authenticate_client(api, head, client, body).await;
+    let target = head.headers.text(TARGET_HEADER).unwrap_or_default();
+    let message = format!("the AWS request '{target:.100}' {problem}");
+    let peer = signing_peer(client, &signer);
+    report_unrouted(api, &peer, ClientProblemKind::InvalidRequest, &message);
 }
 
 /// Returns the peer with the identity of `signer`, and remembers a valid identity for the

@@ -14,10 +14,9 @@
 use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
-use keswick_access::{Failure, KeyPart, Refusal, Request};
+use keswick_access::{Failure, Refusal, Request};
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::request::for_request;
-use keswick_wire::diagnosis::ClientProblemKind;
 use keswick_wire::error::NO_EFFECT_HEADER;
 use tracing::Instrument as _;
 
@@ -30,6 +29,7 @@ use crate::message::error_reply::status_and_message;
 use crate::message::incoming::{Body, BodyReceiver, RequestHead};
 use crate::message::reply::{Reply, ReplyBody};
 use crate::request::deadline::with_lazy_timeout;
+use crate::request::key_problems::Problem;
 use crate::request::routed_request::RoutedRequest;
 use crate::request::{key_problems, object_store_start, span};
 use crate::route::{CostlyKind, Operation, Route};
@@ -371,23 +371,14 @@ impl Failure for ErrorWithStatus<'_> {
     }
 }
 
-/// Logs an error's internal cause, if it has one. The client never sees the cause.
+/// Reports a client's problem with a key, or else logs the error's internal cause, if it has one.
+/// The client never sees the cause.
 pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
-    if let Some(cause) = key_problems::explain_secret(request, error) {
-        let kind = ClientProblemKind::UnservedRequest;
-        return api
-            .guard()
-            .log_key_problem(request, kind, KeyPart::Unknown, &cause);
+    if let Some(Problem { kind, part, cause }) = key_problems::explain(api, request, error) {
+        return api.guard().log_key_problem(request, kind, part, &cause);
     }
-
     if let ApiError::Key(error) = error {
-        return match key_problems::explain(api, request, error) {
-            Some((kind, cause)) => {
-                api.guard()
-                    .log_key_problem(request, kind, key_problems::part_of(error), &cause);
-            }
-            None => api.keys().log_failure(request, error),
-        };
+        return api.keys().log_failure(request, error);
     }
 
     let Some(cause) = error.cause() else { return };

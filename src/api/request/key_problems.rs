@@ -1,16 +1,19 @@
 //! Explains to the operator why a client can't use a key. The client's response has fewer details.
 //!
-//! [`explain`] and [`explain_secret`] describe a failure when it occurs. A diagnosis later shows a
-//! summary of each client's failures, and [`update_summaries`] first marks or drops those that have
-//! been resolved since.
+//! [`explain`] describes a failure when it occurs. A diagnosis later shows a summary of each
+//! client's failures, and [`update_summaries`] first marks or drops those that have been resolved
+//! since.
 //!
 //! In a summary, `keys` names the affected keys, and `message` describes the latest failure.
 //! `whole_key` names the key of that failure, if it concerned the whole key and not one version.
 
-use keswick_access::{KeyPart, Request};
+use std::time::Instant;
+
+use keswick_access::{ClientProblem, KeyPart, Peer, Request};
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
-use keswick_base::text::redaction::redact_urls;
+use keswick_base::text::printable::truncate;
+use keswick_base::text::redaction::{redact_name, redact_urls};
 use keswick_cluster::SecretError;
 use keswick_crypto::signing::SignatureError;
 use keswick_keys::{KeyError, USES};
@@ -24,26 +27,71 @@ use crate::context::Api;
 use crate::message::error::ApiError;
 use crate::message::error_reply::status_and_message;
 
-/// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable
-/// key or ciphertext.
-pub(crate) fn explain(
-    api: &Api,
-    request: &Request<'_>,
-    error: &KeyError,
-) -> Option<(ClientProblemKind, String)> {
-    // A sidecar forwards its client's requests to the nodes of a cluster. Only those nodes know the
-    // causes, so they report the problems.
-    if !request.is_authorized() || api.gateway.is_sidecar() {
+/// Maximum length of a name in a description.
+const NAME_BYTES_MAX: usize = 200;
+
+/// Why a client's request has failed.
+pub(crate) struct Problem {
+    pub(crate) kind: ClientProblemKind,
+    pub(crate) part: KeyPart,
+    pub(crate) cause: String,
+}
+
+/// Describes why a known client can't use a key or a KV secret. Returns `None` for other requests,
+/// for failures of the server, and for errors that are reported elsewhere.
+pub(crate) fn explain(api: &Api, request: &Request<'_>, error: &ApiError) -> Option<Problem> {
+    // An AWS request that leads to no key is rejected without an authorization.
+    if !request.is_authorized() && !api.authorizer.is_known_identity(request.identity()) {
         return None;
     }
 
     let path = &request.info.path;
+    if let Some(rest) = path.strip_prefix(SECRET_RIGHTS_PATH) {
+        return explain_secret(rest.split_once('/')?.1, error);
+    }
+
     // Explain only operations that use a key, such as decrypt. Clients call the others, such as
     // describe, to find out whether a key exists, so their failure is no problem.
     let name = USES
         .iter()
         .find_map(|operation| path.strip_prefix(operation.path()))?;
 
+    if let ApiError::Key(error) = error
+        && KeyName::parse(name).is_some()
+        && let Some((kind, cause)) = explain_key(api, name, error)
+    {
+        // A sidecar forwards its client's requests to the nodes of a cluster. Only those nodes know
+        // the state of the key, so they report these problems.
+        let part = part_of(error);
+        return (!api.gateway.is_sidecar()).then_some(Problem { kind, part, cause });
+    }
+    explain_rejection("key", name, error)
+}
+
+/// Describes a request for the key or secret `name` with the text of its `error`, if the client has
+/// caused that error. `noun` says what the name belongs to.
+fn explain_rejection(noun: &str, name: &str, error: &ApiError) -> Option<Problem> {
+    let (status, message) = status_and_message(error);
+    // The Vault and AWS APIs turn some of these statuses into 400.
+    let is_rejection = matches!(status, 400 | 404 | 409 | 413);
+    let is_reported_elsewhere = matches!(
+        error,
+        ApiError::Refused(_) | ApiError::InvalidBody | ApiError::DisabledForAws(_)
+    );
+
+    (is_rejection && !is_reported_elsewhere).then(|| Problem {
+        kind: ClientProblemKind::InvalidRequest,
+        part: KeyPart::Unknown,
+        cause: format!(
+            "a request for the {noun} '{}' is rejected: {message}",
+            truncate(&redact_name(name), NAME_BYTES_MAX)
+        ),
+    })
+}
+
+/// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable
+/// key or ciphertext.
+fn explain_key(api: &Api, name: &str, error: &KeyError) -> Option<(ClientProblemKind, String)> {
     Some(match error {
         KeyError::Store(_, error) => match **error {
             StoreError::NotFound => explain_missing_key(api, name),
@@ -70,7 +118,7 @@ pub(crate) fn explain(
             ),
         ),
         KeyError::WrongPurpose(algorithm) => (
-            ClientProblemKind::Other,
+            ClientProblemKind::InvalidRequest,
             format!(
                 "key '{name}' has the type {algorithm}, which does not support this operation; a \
                  key either encrypts or signs"
@@ -96,7 +144,7 @@ pub(crate) fn explain(
 }
 
 /// Returns the part of the key that `error` is about.
-pub(crate) fn part_of(error: &KeyError) -> KeyPart {
+fn part_of(error: &KeyError) -> KeyPart {
     match error.unusable_version() {
         Some(number) => KeyPart::Version(number),
         None if matches!(error, KeyError::Signature(_)) => KeyPart::Unknown,
@@ -104,20 +152,50 @@ pub(crate) fn part_of(error: &KeyError) -> KeyPart {
     }
 }
 
-/// Describes why a client can't use a KV secret until the operator acts. Returns `None` for other
-/// errors and requests.
-pub(crate) fn explain_secret(request: &Request<'_>, error: &ApiError) -> Option<String> {
-    let (_, secret) = request
-        .info
-        .path
-        .strip_prefix(SECRET_RIGHTS_PATH)?
-        .split_once('/')?;
-
+/// Describes why a client can't use the KV `secret`. Returns `None` for failures of the server, and
+/// for results that a working client expects.
+fn explain_secret(secret: &str, error: &ApiError) -> Option<Problem> {
     let (status, message) = status_and_message(error);
-    let is_at_limit = matches!(error, ApiError::Secret(SecretError::Limit(_)));
-    let is_too_large_or_unsupported = matches!(status, 413 | 501);
-    let needs_operator = is_at_limit || is_too_large_or_unsupported;
-    needs_operator.then(|| format!("{KV_FAILURE_PREFIX}{message} (KV secret '{secret:.200}')"))
+    let needs_operator = match error {
+        ApiError::Secret(SecretError::Absent | SecretError::CasMismatch) => return None,
+        ApiError::Secret(SecretError::Limit(_)) => true,
+        // The request is too large, or this server can't store secrets.
+        _ => matches!(status, 413 | 501),
+    };
+    if !needs_operator {
+        return explain_rejection("KV secret", secret, error);
+    }
+
+    Some(Problem {
+        kind: ClientProblemKind::UnservedRequest,
+        part: KeyPart::Unknown,
+        cause: format!("{KV_FAILURE_PREFIX}{message} (KV secret '{secret:.NAME_BYTES_MAX$}')"),
+    })
+}
+
+/// Records the `message` about a request that has no route, if its client is known, and logs it
+/// unless it is a repetition.
+pub(crate) fn report_unrouted(api: &Api, peer: &Peer, kind: ClientProblemKind, message: &str) {
+    let Ok(identity) = &peer.identity else {
+        return;
+    };
+    if !api.authorizer.is_known_identity(identity) {
+        return;
+    }
+
+    let problem = ClientProblem {
+        kind,
+        identity,
+        has_rights: true,
+        ip: peer.ip,
+        topic: message,
+        key: None,
+        part: KeyPart::Unknown,
+        message,
+    };
+    if api.client_problems().record(&problem, Instant::now()) {
+        tracing::warn!(req.identity = %identity, "{message}");
+    }
 }
 
 /// Updates the `summaries` whose keys or versions have appeared since the failed requests.

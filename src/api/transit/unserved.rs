@@ -4,9 +4,7 @@
 //! their operator no other hint, so the server logs the real cause. A client of the KV API would
 //! even replace its supposedly missing key, so a request that may come from one gets a 400 instead.
 
-use std::time::Instant;
-
-use keswick_access::{ClientProblem, KeyPart, Peer};
+use keswick_access::Peer;
 use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::redact_name;
 use keswick_wire::diagnosis::ClientProblemKind;
@@ -23,6 +21,7 @@ use crate::message::error_reply::redirect;
 use crate::message::incoming::RequestHead;
 use crate::message::path::clean;
 use crate::message::reply::Reply;
+use crate::request::key_problems::report_unrouted;
 use crate::route::{self, RouteMatch};
 
 /// Maximum length of a path in a report.
@@ -161,34 +160,12 @@ pub(super) fn reject(
     let first = segments.find(|segment| !matches!(*segment, "" | "." | ".."));
     let is_probe = matches!(first, Some("sys" | "auth"));
     if !is_probe || has_namespace(head) {
-        report(api, head, peer, &format!("{}: {cause}", reply.status));
+        let path = redact_name(truncate(head.path, PATH_BYTES_MAX));
+        let message = format!(
+            "the Vault request for '{path}' got {}: {cause}",
+            reply.status
+        );
+        report_unrouted(api, peer, ClientProblemKind::UnservedRequest, &message);
     }
     reply
-}
-
-/// Records the request of a known client for a diagnosis, and logs it unless it is a repetition.
-fn report(api: &Api, head: &RequestHead<'_>, peer: &Peer, result: &str) {
-    let Ok(identity) = &peer.identity else {
-        return;
-    };
-    if !api.authorizer.is_known_identity(identity) {
-        return;
-    }
-
-    let path = redact_name(truncate(head.path, PATH_BYTES_MAX));
-    let message = format!("the Vault request for '{path}' got {result}");
-
-    let problem = ClientProblem {
-        kind: ClientProblemKind::UnservedRequest,
-        identity,
-        has_rights: true,
-        ip: peer.ip,
-        topic: &path,
-        key: None,
-        part: KeyPart::Unknown,
-        message: &message,
-    };
-    if api.client_problems().record(&problem, Instant::now()) {
-        tracing::warn!(req.identity = %identity, "{message}");
-    }
 }
