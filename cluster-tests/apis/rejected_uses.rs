@@ -1,5 +1,7 @@
 //! Tests that each rejected use of a key leaves a trace in the log and in `kes diagnose`.
 
+use std::time::{Duration, SystemTime};
+
 use serde_json::{Value, json};
 
 use crate::harness::clients::aws::AwsClient;
@@ -107,4 +109,18 @@ async fn the_trace_is_bounded_and_has_no_secret_or_control_character() {
     for text in [&secret, &api_key("unknown"), "a\x1b"] {
         assert!(!output.contains(text), "{text:?}: {output}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_with_a_wrong_clock_is_not_said_to_lack_a_right() {
+    let (mut cluster, client) = start().await;
+    let server = cluster.nodes[0].server();
+    let aws = AwsClient::named(server.port, "admin").await;
+    let time = SystemTime::now() - Duration::from_secs(20 * 60);
+    let request = aws.request_at(time, "ListKeys", &json!({}));
+    let response = client.dial.request(&request).await.expect("a response");
+    assert_eq!(response.json()["__type"], "InvalidSignatureException");
+
+    let finding = until_finding(server, "denied", "set the clock");
+    assert!(!finding.to_string().contains("grant"), "{finding}");
 }

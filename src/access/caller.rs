@@ -23,6 +23,8 @@ pub enum AuthenticationError {
     RoleChanged,
     /// The request is unsigned, or its signature doesn't match the claimed identity's secret.
     InvalidSignature,
+    /// The time of the request's signature is too far from the server's clock.
+    SkewedClock,
     /// The request is signed for a host that `aws_kms.hosts` doesn't list.
     OtherHost,
     /// The request is signed as the admin, but the signature can't be trusted. All AWS secrets are

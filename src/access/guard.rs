@@ -455,8 +455,12 @@ fn describe_authentication_error(error: AuthenticationError) -> &'static str {
              must log in again"
         }
         AuthenticationError::InvalidSignature => {
-            "the AWS signature is missing or wrong: check access key, secret and clock \
-             of the client, and that no proxy changes the Host header"
+            "the AWS signature is missing or wrong: check access key and secret of the client, \
+             and that no proxy changes the Host header"
+        }
+        AuthenticationError::SkewedClock => {
+            "the time of the AWS signature is more than 5 minutes off: set the clock of the \
+             client, or of this server"
         }
         AuthenticationError::OtherHost => {
             "the request is signed for a host that 'aws_kms.hosts' does not list"

@@ -152,6 +152,11 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
             "check the client's key name and context, and restart object stores after a repair; \
              see 'KesClientErrors' in repair/alerts.md"
         }
+        // A client without an identity is reported by its address. No right can help it.
+        Kind::Denied if problem.client == problem.ip => {
+            "correct what the message names, and then restart object stores, or stop the client; \
+             see 'KesRequestsDenied' in repair/alerts.md"
+        }
         Kind::Denied => {
             "grant the right and then restart object stores, or stop the client; \
              see 'KesRequestsDenied' in repair/alerts.md"

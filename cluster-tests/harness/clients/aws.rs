@@ -43,12 +43,17 @@ impl AwsClient {
 
     /// Returns a signed request.
     pub(crate) fn request(&self, operation: &str, body: &Value) -> Request {
+        self.request_at(SystemTime::now(), operation, body)
+    }
+
+    /// Returns a request that is signed by a client whose clock shows `time`.
+    pub(crate) fn request_at(&self, time: SystemTime, operation: &str, body: &Value) -> Request {
         let client = Credentials::new(&self.identity, &self.secret, None, None, "test").into();
         let settings = v4::SigningParams::builder()
             .identity(&client)
             .region("us-east-1")
             .name("kms")
-            .time(SystemTime::now())
+            .time(time)
             .settings(SigningSettings::default())
             .build()
             .expect("parameters");

@@ -371,6 +371,11 @@ async fn authenticate_client(
         return Err(SignatureFailure::Rejected(AuthenticationError::OtherHost));
     }
 
+    let now = Timestamp::now();
+    if signature::has_skewed_time(&request, now) {
+        return Err(SignatureFailure::Rejected(AuthenticationError::SkewedClock));
+    }
+
     // The configuration can contain values that are not key hashes, such as `disabled` for the
     // admin. Reject them as access key IDs.
     let client = Identity::from(authorization.client);
@@ -388,7 +393,7 @@ async fn authenticate_client(
         };
 
         let (secret, is_trusted) = derive_secret(api, clients_key, &client, message).await?;
-        if signature::is_authentic(&request, &authorization, &secret, Timestamp::now()) {
+        if signature::is_authentic(&request, &authorization, &secret, now) {
             return if is_trusted {
                 Ok((client, age))
             } else {

@@ -50,6 +50,16 @@ impl<'a> Authorization<'a> {
     }
 }
 
+/// Returns whether `request` has a time of signing that is too far from `now`.
+pub(super) fn has_skewed_time(request: &SignedRequest<'_>, now: Timestamp) -> bool {
+    let signed_at = (request.header)("x-amz-date").and_then(parse_amz_date);
+    signed_at.is_some_and(|signed_at| !is_recent(signed_at, now))
+}
+
+fn is_recent(signed_at: i64, now: Timestamp) -> bool {
+    now.seconds.abs_diff(signed_at) <= CLOCK_SKEW_MAX.unsigned_abs()
+}
+
 /// Returns whether `request` was signed with `secret`, at a time within the allowed clock skew.
 pub(super) fn is_authentic(
     request: &SignedRequest<'_>,
@@ -61,8 +71,7 @@ pub(super) fn is_authentic(
         return false;
     };
 
-    let is_recent = parse_amz_date(date)
-        .is_some_and(|signed_at| now.seconds.abs_diff(signed_at) <= CLOCK_SKEW_MAX.unsigned_abs());
+    let is_recent = parse_amz_date(date).is_some_and(|signed_at| is_recent(signed_at, now));
 
     let names = || authorization.headers.split(';');
     // The signature must cover the host, the time and the operation.
