@@ -186,7 +186,7 @@ async fn errors_name_the_alias_or_the_parameter() {
         (
             "ListKeyRotations",
             json!({ "KeyId": KEY, "Marker": "x" }),
-            "Validation",
+            "InvalidMarker",
             "Marker",
         ),
     ] {

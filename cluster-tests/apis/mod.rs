@@ -4,6 +4,7 @@ mod aws_aliases;
 mod aws_deletion;
 mod aws_kms;
 mod aws_listings;
+mod aws_model;
 mod aws_requests;
 mod aws_secrets;
 mod kubernetes_kms;

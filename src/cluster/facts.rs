@@ -198,6 +198,13 @@ impl ClusterAdmin {
             .with_state(|state| Some(state.version(name, number)?.stage))
     }
 
+    /// Returns when the key `name` was created, or `None` if the cluster has no such key.
+    pub fn key_created_at(&self, name: &str) -> Option<Timestamp> {
+        self.raft()
+            .local()
+            .with_state(|state| Some(state.key(name)?.created_at))
+    }
+
     /// Returns when a version of the key `name` was created, or `None` if the cluster has no record
     /// of that version.
     pub fn version_created_at(&self, name: &str, number: u32) -> Option<Timestamp> {

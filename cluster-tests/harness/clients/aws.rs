@@ -7,6 +7,7 @@ use aws_sigv4::http_request::{SignableBody, SignableRequest, SigningSettings, si
 use aws_sigv4::sign::v4;
 use serde_json::{Value, json};
 
+use crate::harness::clients::aws_model::assert_follows_model;
 use crate::harness::clients::certs::{encode_base64, identity};
 use crate::harness::http::{ClientSettings, Request, Response};
 
@@ -77,12 +78,15 @@ impl AwsClient {
         request.body(body)
     }
 
-    /// Sends a signed request to the server at `port`, without a client certificate.
+    /// Sends a signed request to the server at `port`, without a client certificate. Asserts that the
+    /// response has the form of botocore's model.
     pub(crate) async fn send(&self, port: u16, operation: &str, body: &Value) -> Response {
         let (dial, request) = (
             ClientSettings::anonymous(port),
             self.request(operation, body),
         );
-        dial.request(&request).await.expect("a response")
+        let response = dial.request(&request).await.expect("a response");
+        assert_follows_model(operation, &response);
+        response
     }
 }

@@ -1,6 +1,7 @@
 //! Certificates and special clients: signed requests, raw frames and steady load.
 
 pub(crate) mod aws;
+pub(crate) mod aws_model;
 pub(crate) mod certs;
 pub(crate) mod frames;
 pub(crate) mod keys;

@@ -189,10 +189,13 @@ impl AwsOperation {
     }
 }
 
-/// Generates a random key name. In AWS KMS, the server chooses the name of a new key.
+/// Generates the name of a new key. It is a version 4 UUID, because clients such as Terraform
+/// reject any other key ID.
 fn new_name() -> String {
     match keswick_crypto::random::array::<16>() {
-        Ok(random) => format!("{:032x}", u128::from_be_bytes(random)),
+        Ok(random) => uuid::Builder::from_random_bytes(random)
+            .into_uuid()
+            .to_string(),
         Err(_) => INVALID_NAME.to_owned(),
     }
 }

@@ -8,6 +8,7 @@
 //! key's name if it begins with an implicit one.
 
 use keswick_base::clock::Timestamp;
+use keswick_base::name::has_dots;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_keys::{Describe, KeyError, List, Permission};
 use keswick_keystore::Freshness;
@@ -86,8 +87,10 @@ pub(super) async fn describe(
             let mut status = json!({
                 "KeyId": scope.key(request.resource()),
                 "KeyRotationEnabled": schedule.is_some(),
-                "RotationPeriodInDays": schedule.map(|every| every / 24),
             });
+            if let Some(days @ 1..) = schedule.map(|every| every / 24) {
+                status["RotationPeriodInDays"] = days.into();
+            }
             if schedule.is_some()
                 && let Some(hours) = key.rotate_in_hours
             {
@@ -144,7 +147,7 @@ fn list_rotations(
     let marker: u32 = match body.marker.as_deref() {
         Some(text) => text
             .parse()
-            .map_err(|_| invalid("Marker is not from a former response"))?,
+            .map_err(|_| KeyError::InvalidPattern(text.to_owned()))?,
         None => 0,
     };
     // Version 2 is the first rotation.
@@ -204,7 +207,7 @@ async fn list_aliases_of_key(
         })
         .map(|name| {
             let marker = format!("{ALIAS_PREFIX}{name}");
-            (marker, alias(name, Some(&key.name), scope))
+            (marker, alias(api, name, Some(&key.name), scope))
         });
 
     let implicit = implicit_alias(api, &key.name, scope).await?;
@@ -271,7 +274,7 @@ pub(super) async fn list_aliases(
 
             // Omit the target if it was removed and its name now belongs to a different key.
             let target_key_id = (!target.is_replaced).then_some(target.name.as_str());
-            items.push(alias(&name, target_key_id, scope));
+            items.push(alias(api, &name, target_key_id, scope));
         }
     }
 
@@ -315,20 +318,37 @@ fn page(field: &str, items: Vec<Value>, next: Option<String>) -> Reply {
 }
 
 /// Describes the alias `alias/NAME` that the key `name` has implicitly. Returns `None` if a stored
-/// alias has that name.
+/// alias has that name, or if it has dots, which no alias of AWS KMS has.
 async fn implicit_alias(
     api: &Api,
     name: &str,
     scope: ArnScope<'_>,
 ) -> Result<Option<Value>, ApiError> {
+    if has_dots(name) {
+        return Ok(None);
+    }
+
     let stored = api.keys().find_alias(name, Freshness::Local).await?;
-    Ok(stored.is_none().then(|| alias(name, Some(name), scope)))
+    Ok(stored
+        .is_none()
+        .then(|| alias(api, name, Some(name), scope)))
 }
 
 /// Describes the alias `name`. The field `TargetKeyId` is omitted if `target_key_id` is `None`.
-fn alias(name: &str, target_key_id: Option<&str>, scope: ArnScope<'_>) -> Value {
-    let mut alias =
-        json!({ "AliasName": format!("{ALIAS_PREFIX}{name}"), "AliasArn": scope.alias(name) });
+///
+/// The dates of an alias are not stored, so both are the creation time of its key. They are 0
+/// unless this node's state has that time, because a listing must not read each key from a
+/// keystore.
+fn alias(api: &Api, name: &str, target_key_id: Option<&str>, scope: ArnScope<'_>) -> Value {
+    let date = target_key_id
+        .and_then(|key| api.cluster.as_ref()?.key_created_at(key))
+        .map_or(0, |time| time.seconds);
+    let mut alias = json!({
+        "AliasName": format!("{ALIAS_PREFIX}{name}"),
+        "AliasArn": scope.alias(name),
+        "CreationDate": date,
+        "LastUpdatedDate": date,
+    });
     if let Some(key_id) = target_key_id {
         alias["TargetKeyId"] = key_id.into();
     }

@@ -9,6 +9,7 @@ use keswick_keystore::StoreError;
 use keswick_wire::aws_kms::AwsError;
 
 use super::aws_json_reply;
+use super::call::AwsOperation;
 use crate::message::error::ApiError;
 use crate::message::error_reply::status_and_message;
 use crate::message::reply::Reply;
@@ -34,9 +35,20 @@ pub(super) fn error_reply(error: &ApiError) -> Reply {
              proxy must not change the Host header"
                 .into()
         }
+        ApiError::Key(KeyError::InvalidPattern(_)) => "Marker is not from a former response".into(),
         error => status_and_message(error).1,
     };
     reply(status, kind, &text)
+}
+
+/// Returns the AWS KMS response for an `error` of `operation`.
+pub(super) fn operation_error_reply(operation: AwsOperation, error: &ApiError) -> Reply {
+    match (operation, error) {
+        (AwsOperation::CreateAlias, ApiError::Key(KeyError::InvalidAttribute(reason))) => {
+            reply(400, "InvalidAliasNameException", reason)
+        }
+        _ => error_reply(error),
+    }
 }
 
 /// Returns the error response for an unsupported operation.
@@ -95,6 +107,8 @@ fn final_exception_type(error: &ApiError) -> Option<&'static str> {
         ApiError::Key(
             KeyError::WrongPurpose(_) | KeyError::Signature(SignatureError::UnfitAlgorithm),
         ) => "InvalidKeyUsageException",
+        // The pattern of a listing is made of its marker.
+        ApiError::Key(KeyError::InvalidPattern(_)) => "InvalidMarkerException",
         ApiError::AliasExists(_) => "AlreadyExistsException",
         ApiError::AliasNotFound(_) => "NotFoundException",
         ApiError::WrongKey => "IncorrectKeyException",

@@ -400,12 +400,16 @@ async fn delete(api: &Api, request: &RoutedRequest<'_>, arn: &str) -> Result<Rep
     };
     let hours = api.keys().change(permission, delete).await?.kept_hours;
 
-    Ok(json(&json!({
+    let mut response = json!({
         "KeyId": arn,
         "DeletionDate": Timestamp::now().seconds + i64::from(hours) * 3600,
         "KeyState": "PendingDeletion",
-        "PendingWindowInDays": hours / 24,
-    })))
+    });
+    // The field can't express other periods.
+    if let days @ 1..=365 = hours / 24 {
+        response["PendingWindowInDays"] = days.into();
+    }
+    Ok(json(&response))
 }
 
 fn invalid_request(text: &'static str) -> ApiError {

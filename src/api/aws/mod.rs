@@ -462,7 +462,7 @@ impl FrontEndOperation for AwsOperation {
     }
 
     fn error_reply(self, error: &ApiError) -> Reply {
-        error::error_reply(error)
+        error::operation_error_reply(self, error)
     }
 
     async fn serve(
