@@ -4,6 +4,7 @@ use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
 use super::{assert_kes, start};
+use crate::harness::clients::certs::api_key;
 use crate::harness::clients::kv::KvClient;
 use crate::harness::cluster::setups::found_again;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
@@ -128,5 +129,34 @@ async fn an_import_keeps_numbers_and_times_and_overwrites_nothing() {
         "cluster snapshot merge backup",
         3,
         &["Two secrets with one path"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_cluster_can_be_the_source() {
+    let (source, target) = (start(1, |_| {}).await, start(1, |_| {}).await);
+    let (source, target) = (&source.nodes[0], &target.nodes[0]);
+    let kv = KvClient::admin(source);
+    for path in ["b", "b-x", "b/c", "b/d/e", "b0"] {
+        kv.put(path, &["1", path]).await;
+    }
+    for (after, rest) in [("b", "b-x b/ b0"), ("b%2F", "b0"), ("b/c", "b0")] {
+        let (_, page) = kv
+            .send(&format!("LIST metadata?after={after}"), Value::Null)
+            .await;
+        assert_eq!(page["keys"], json!(rest.split(' ').collect::<Vec<_>>()));
+    }
+
+    let authority = source.run.path("server.crt").display().to_string();
+    target.run.set_variable("VAULT_CACERT", &authority);
+    target.run.set_variable("VAULT_TOKEN", &api_key("admin"));
+    let line = format!(
+        "kv import-vault --from https://127.0.0.1:{} --mount secret",
+        source.port
+    );
+    assert_kes(target, &line, 0, &["5 copied"]);
+    assert_eq!(
+        KvClient::admin(target).versions("b/d/e").await,
+        ["1", "b/d/e"]
     );
 }

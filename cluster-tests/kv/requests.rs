@@ -130,6 +130,9 @@ async fn folders_and_mounts_are_separate() {
         ("LIST metadata", json!(["k", "k-1", "k/", "k0", "u@h"])),
         ("LIST metadata/k", json!(["a", "b/"])),
         ("GET metadata/k/b/?list=true", json!(["c", "d"])),
+        ("LIST metadata/k/b?after=%63", json!(["d"])),
+        ("LIST metadata/k/b?limit=1", json!(["c"])),
+        ("LIST metadata/k/b?after=c&limit=0", json!(["d"])),
     ] {
         assert_eq!(
             kv.send(line, Value::Null).await,
@@ -137,7 +140,7 @@ async fn folders_and_mounts_are_separate() {
         );
     }
     assert_eq!(kv.status("LIST metadata/k0").await, 404);
-    assert_eq!(kv.status("LIST metadata?after=k").await, 400);
+    assert_eq!(kv.status("LIST metadata/k/b?after=d").await, 404);
     assert_eq!(
         kv.0.send("GET", "team/kv/data/k", &Value::Null)
             .await
@@ -149,6 +152,14 @@ async fn folders_and_mounts_are_separate() {
         kv.0.send_ok("GET", "sys/internal/ui/mounts/team/kv/k", &Value::Null)
             .await;
     assert_eq!([&mount["path"], &mount["type"]], ["team/kv/", "kv"]);
+    for field in [
+        "uuid",
+        "plugin_version",
+        "running_plugin_version",
+        "running_sha256",
+    ] {
+        assert!(mount[field].is_string(), "{field}");
+    }
     let tune =
         kv.0.send("GET", "sys/mounts/secret/tune", &Value::Null)
             .await;

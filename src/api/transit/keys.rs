@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 
 use super::error::key_type_name;
 use super::signing::describe_versions;
-use super::{data_reply, invalid_request, no_content, settings};
+use super::{data_reply, invalid_request, listing_limit, no_content, settings};
 use crate::context::Api;
 use crate::handlers::key::listing_reply;
 use crate::message::error::ApiError;
-use crate::message::incoming::{Body, RequestHead, decoded_parameter, parameter};
+use crate::message::incoming::{Body, RequestHead, decoded_parameter};
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
 
@@ -336,11 +336,7 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     let is_complete = listing.continue_at.is_empty();
     let mut names = listing.names;
 
-    // As in OpenBao, 0 means no limit.
-    let limit = parameter(request.head.query, "limit")
-        .and_then(|limit| limit.parse::<usize>().ok())
-        .filter(|limit| *limit > 0);
-    if let Some(limit) = limit
+    if let Some(limit) = listing_limit(request.head.query)
         && limit <= names.len()
     {
         names.truncate(limit);

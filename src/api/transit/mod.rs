@@ -37,7 +37,7 @@ use crate::context::Api;
 use crate::handlers::key::secret_reply;
 use crate::handlers::vault_keys;
 use crate::message::error::ApiError;
-use crate::message::incoming::{Body, BodyReceiver, Client, RequestHead};
+use crate::message::incoming::{Body, BodyReceiver, Client, RequestHead, parameter};
 use crate::message::reply::Reply;
 use crate::request::dispatch::{FrontEndOperation, dispatch};
 use crate::request::routed_request::RoutedRequest;
@@ -302,6 +302,13 @@ fn wants_wrapped_response(head: &RequestHead<'_>) -> bool {
 /// Parses the body of a request that has settings instead of data.
 fn settings<T: DeserializeOwned + Default>(body: Body) -> Result<T, ApiError> {
     parse_settings(&body.complete()?).map_err(|text| ApiError::Unusable(text.into()))
+}
+
+/// Returns the maximum number of entries that the `query` of a listing requests, or `None` for no
+/// limit. As in OpenBao, 0 means no limit.
+fn listing_limit(query: Option<&str>) -> Option<usize> {
+    let limit = parameter(query, "limit")?.parse().ok()?;
+    (limit > 0).then_some(limit)
 }
 
 fn invalid_request(text: &'static str) -> ApiError {

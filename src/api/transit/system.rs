@@ -147,6 +147,11 @@ fn engine(settings: &TransitSettings, mount: &str) -> Value {
         "type": if is_kv { "kv" } else { "transit" },
         "description": "Keswick",
         "accessor": "",
+        // Some clients can't parse a mount without these fields.
+        "uuid": "",
+        "plugin_version": "",
+        "running_plugin_version": "",
+        "running_sha256": "",
         "config": { "default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false },
         "options": is_kv.then(|| json!({ "version": "2" })),
         "local": false,

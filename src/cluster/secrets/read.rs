@@ -22,11 +22,12 @@ pub struct SecretFolder {
 }
 
 impl SecretFolder {
-    /// Returns the sorted names of the secrets and subfolders. A subfolder ends with a slash, and
-    /// costs one lookup whatever its size. Call this on a thread that may block.
-    pub fn entries(&self) -> impl Iterator<Item = &str> {
-        let mut names = self.state.key_names_from(self.prefix.clone());
-        std::iter::from_fn(move || {
+    /// Returns the sorted names of the secrets and subfolders that follow `after`, which may be
+    /// empty. A subfolder ends with a slash, and costs one lookup whatever its size. Call this on a
+    /// thread that may block.
+    pub fn entries_after<'a>(&'a self, after: &'a str) -> impl Iterator<Item = &'a str> {
+        let mut names = self.state.key_names_from([&self.prefix, after].concat());
+        let entries = std::iter::from_fn(move || {
             let relative_path = names.next()?.strip_prefix(&self.prefix)?;
             let Some((folder, _)) = relative_path.split_once('/') else {
                 return Some(relative_path);
@@ -38,7 +39,8 @@ impl SecretFolder {
                 .state
                 .key_names_from(format!("{}{folder}0", self.prefix));
             relative_path.get(..=folder.len())
-        })
+        });
+        entries.skip_while(move |entry| *entry <= after)
     }
 }
 

@@ -13,7 +13,7 @@ use keswick_access::audit::Detail;
 use keswick_base::limits::{KEY_VERSIONS_MAX, SMALL_BODY_BYTES_MAX};
 use keswick_base::secret::SecretString;
 use keswick_base::secret_path::{InvalidSecretPath, is_valid_folder};
-use keswick_cluster::SecretVersionChange;
+use keswick_cluster::{SecretError, SecretVersionChange};
 use keswick_keys::on_blocking_pool;
 use keswick_wire::transit::kv::{
     VersionMetadata, list_response, metadata_response, parse_version, parse_versions, parse_write,
@@ -23,12 +23,12 @@ use serde_json::json;
 
 use self::route::KvOperation;
 use super::login::require_known_identity;
-use super::{data_reply, invalid_request, no_content};
+use super::{data_reply, invalid_request, listing_limit, no_content};
 use crate::context::Api;
 use crate::handlers::key::secret_reply;
 use crate::handlers::secrets::{secret_path, secrets};
 use crate::message::error::ApiError;
-use crate::message::incoming::{Body, parameter};
+use crate::message::incoming::{Body, decoded_parameter, parameter};
 use crate::message::reply::Reply;
 use crate::request::audited::run_audited;
 use crate::request::routed_request::RoutedRequest;
@@ -117,13 +117,11 @@ async fn read_metadata(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, 
 }
 
 async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
-    // Reject paging instead of ignoring it. A client that pages continues until it gets an empty
-    // page, which would never happen.
-    if parameter(request.head.query, "after").is_some() {
-        return Err(invalid_request(
-            "a listing has only one page; leave out 'after'",
-        ));
-    }
+    let query = request.head.query;
+    let after = decoded_parameter(query, "after")
+        .unwrap_or_default()
+        .into_owned();
+    let limit = listing_limit(query).unwrap_or(usize::MAX);
 
     let path = request.resource().strip_suffix('/');
     let path = path.filter(|path| is_valid_folder(path));
@@ -131,7 +129,16 @@ async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError>
 
     // The size of the folder is unknown, so always leave the connection's thread.
     let id = request.common.info.trace.request;
-    let body = on_blocking_pool(move || list_response(&id, folder.entries())).await?;
+    let write_page = move || {
+        let mut entries = folder.entries_after(&after).take(limit).peekable();
+        entries.peek()?;
+        Some(list_response(&id, entries))
+    };
+
+    // As in OpenBao, the page after the last entry gets 404.
+    let body = on_blocking_pool(write_page)
+        .await?
+        .ok_or(SecretError::Absent)?;
     Ok(Reply::json(body.map_err(invalid_request)?))
 }
 
