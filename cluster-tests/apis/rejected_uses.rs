@@ -47,7 +47,7 @@ async fn every_api_reports_why_it_has_rejected_a_use() {
         ("key/generate/alias/shop", "'alias/shop'"),
         ("key/generate/minio.prod", "'minio.prod'"),
         ("key/encrypt/signer", "key 'signer' has the type"),
-        ("transit/hmac/k/md5", "unsupported algorithm 'md5'"),
+        ("transit/hmac/k/md5", "unsupported algorithm md5"),
         ("transit/encrypt/k", "key_version must be the latest"),
         ("secret/data/a~b", "'secret/a~b' is rejected: invalid path"),
     ] {

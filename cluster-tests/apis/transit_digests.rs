@@ -87,20 +87,20 @@ async fn a_parameter_that_cannot_be_honoured_is_rejected() {
         (
             "hmac/first",
             "algorithm",
-            json!("sha2-512"),
-            "HMACs use sha2-256",
+            json!("sha1"),
+            "unsupported algorithm",
         ),
         (
-            "hmac/first/sha3-256",
+            "hmac/first/md5",
             "algorithm",
             json!("sha2-256"),
-            "HMACs use sha2-256",
+            "unsupported algorithm",
         ),
         (
             "verify/first",
             "hash_algorithm",
-            json!("sha2-512"),
-            "HMACs use sha2-256",
+            json!("sha1"),
+            "unsupported algorithm",
         ),
         (
             "hmac/first",

@@ -529,3 +529,30 @@ async fn a_key_is_not_made_exportable_for_a_cluster_that_is_full() {
     let key = bao.root_request("GET", "transit/keys/app", &Value::Null);
     assert_eq!(key["data"]["exportable"], false);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn the_hmacs_of_all_hash_functions_stay_valid() {
+    let cluster = cluster_with_transit().await;
+    let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
+    bao.put("transit/keys/k", &json!({}));
+    bao.put("transit/keys/k/rotate", &json!({}));
+    assert_import(node, &bao, "--make-exportable", 0, &[]);
+
+    let edge = start_edge_server(node);
+    for family in ["sha2", "sha3"] {
+        for bits in [224, 256, 384, 512] {
+            let (path, input) = (format!("k/{family}-{bits}"), json!({"input": "aGk="}));
+            let hmac = bao.put(&format!("transit/hmac/{path}"), &input)["data"].take();
+            let body = json!({"input": "aGk=", "hmac": hmac["hmac"]});
+            for port in [node.port, edge.port] {
+                let verified = post(port, &format!("verify/{path}"), &body).await;
+                assert_eq!(verified, Ok(json!({"valid": true})), "{path}");
+                assert_eq!(
+                    post(port, &format!("hmac/{path}"), &input).await,
+                    Ok(hmac.clone())
+                );
+            }
+        }
+    }
+}

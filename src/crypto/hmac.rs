@@ -1,14 +1,18 @@
-//! HMAC-SHA-256 with a key from the keystore.
+//! HMACs with a key from the keystore. Only the Vault transit API offers other hash functions than
+//! SHA-256.
 
 use std::sync::Arc;
 
-use hmac::digest::FixedOutput;
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::digest::block_api::BlockSizeUser;
+use hmac::digest::{Digest, FixedOutput};
+use hmac::{Hmac, KeyInit, Mac, SimpleHmac};
 use keswick_base::secret::{Key256, with_wiped_stack};
 use sha2::Sha256;
 use zeroize::{Zeroize, Zeroizing};
 
-/// A key for HMAC-SHA-256, ready for use.
+use crate::hash::HashAlgorithm;
+
+/// A key for HMACs, ready for use.
 #[derive(Clone)]
 pub struct HmacKey {
     bytes: Key256,
@@ -35,6 +39,28 @@ impl HmacKey {
     pub fn sum(&self, message: &[u8]) -> [u8; 32] {
         *self.state.sum(message)
     }
+
+    /// Computes the HMAC of `message` with the function `hash`.
+    pub fn sum_by(&self, hash: HashAlgorithm, message: &[u8]) -> Vec<u8> {
+        let sum = match hash {
+            HashAlgorithm::Sha256 => return self.sum(message).to_vec(),
+            HashAlgorithm::Sha224 => sum_once::<sha2::Sha224>,
+            HashAlgorithm::Sha384 => sum_once::<sha2::Sha384>,
+            HashAlgorithm::Sha512 => sum_once::<sha2::Sha512>,
+            HashAlgorithm::Sha3_224 => sum_once::<sha3::Sha3_224>,
+            HashAlgorithm::Sha3_256 => sum_once::<sha3::Sha3_256>,
+            HashAlgorithm::Sha3_384 => sum_once::<sha3::Sha3_384>,
+            HashAlgorithm::Sha3_512 => sum_once::<sha3::Sha3_512>,
+        };
+        with_wiped_stack(|| sum(&self.bytes, message))
+    }
+}
+
+/// Computes an HMAC with the hash function `D`, without a precomputed key state.
+fn sum_once<D: Digest + BlockSizeUser>(key: &Key256, message: &[u8]) -> Vec<u8> {
+    #[expect(clippy::expect_used, reason = "a key of HMAC may have any length")]
+    let hmac = SimpleHmac::<D>::new_from_slice(key.as_slice()).expect("a key");
+    hmac.chain_update(message).finalize_fixed().to_vec()
 }
 
 /// Computes the HMAC-SHA-256 of `message` with a key of any length.

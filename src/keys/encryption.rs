@@ -149,7 +149,7 @@ impl UseRequest for Hmac {
     }
 
     async fn run_on_central(&self, central: &KesStore, name: &str) -> Result<Mac, StoreError> {
-        let (_, sum) = central.hmac(name, &self.message).await?;
+        let sum = central.hmac(name, &self.message).await?;
         Ok(Mac { sum })
     }
 }

@@ -61,4 +61,4 @@ pub use operation::{
 };
 pub use permission::Permission;
 pub use signing::signature_options;
-pub use transit::{Transit, combine_context};
+pub use transit::{Transit, TransitHmac, combine_context};

@@ -9,7 +9,9 @@
 //!
 //! Hot path: for a key that is not from Vault, this costs one additional comparison.
 
+use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_crypto::hash::HashAlgorithm;
 use keswick_crypto::signing_secret::requested_secret;
 use keswick_crypto::vault::{VAULT_OVERHEAD_MIN, VaultFormat};
 use keswick_crypto::version_mark::{FIRST_VERSION, version_of};
@@ -244,30 +246,48 @@ impl UseRequest for Transit<Rewrap> {
     }
 }
 
+/// Computes an HMAC by the rules of the transit API.
+pub struct TransitHmac {
+    /// The input.
+    pub message: Vec<u8>,
+    /// The hash function.
+    pub hash: HashAlgorithm,
+}
+
+impl KeyRequest for TransitHmac {
+    const OPERATION: Operation = Hmac::OPERATION;
+
+    type Target<'a> = KeyName<'a>;
+
+    fn target(name: &str) -> Result<KeyName<'_>, KeyError> {
+        Hmac::target(name)
+    }
+}
+
 impl Keys {
     /// Computes an HMAC with `version`, or with the key's default version if that is 0. Returns the
     /// version and the HMAC, or `None` if the requested version gives no HMACs.
     ///
     /// # Errors
     ///
-    /// [`KeyError::ClientsKey`] if `message` has the form from which the secret of an AWS KMS
+    /// [`KeyError::ClientsKey`] if the message has the form from which the secret of an AWS KMS
     /// client is derived, and the errors of [`Self::use_key`].
     pub async fn transit_hmac(
         &self,
-        permission: Permission<'_, Hmac>,
-        message: Vec<u8>,
+        permission: Permission<'_, TransitHmac>,
+        hmac: TransitHmac,
         version: u32,
-    ) -> Result<Option<(u32, [u8; 32])>, KeyError> {
+    ) -> Result<Option<(u32, Vec<u8>)>, KeyError> {
         // The secret of an AWS KMS client is the HMAC of a certain message. Reject such messages
         // for every key and client, because another server may derive its secrets from this key.
         // Don't leave this check to a central server: that server lets its admin request these
         // HMACs, and this server may forward all requests as that admin.
-        if requested_secret(&message).is_some() {
+        if requested_secret(&hmac.message).is_some() {
             return Err(KeyError::ClientsKey);
         }
 
         let request = Transit(
-            Hmac { message },
+            hmac,
             TransitQuery {
                 version,
                 context_bytes: 0,
@@ -282,13 +302,13 @@ impl Keys {
     }
 }
 
-impl UseRequest for Transit<Hmac> {
+impl UseRequest for Transit<TransitHmac> {
     /// The version and the HMAC, or `None` if the central server has no HMAC for the requested
     /// version.
-    type Output = Option<(u32, [u8; 32])>;
+    type Output = Option<(u32, Vec<u8>)>;
 
     fn bytes(&self) -> usize {
-        self.request().bytes()
+        self.request().message.len()
     }
 
     fn version(&self) -> u32 {
@@ -305,8 +325,9 @@ impl UseRequest for Transit<Hmac> {
         let number = self
             .named_version()
             .unwrap_or_else(|| key.transit_hmac_version());
+        let TransitHmac { message, hash } = self.request();
         match key.transit_hmac(number) {
-            Ok(hmac) => Ok(Some((number, hmac.sum(&self.request().message)))),
+            Ok(hmac) => Ok(Some((number, hmac.sum_by(*hash, message)))),
             Err(NoHmacKey::OtherVersion) => Err(KeyError::NoHmacVersion),
             Err(NoHmacKey::Disabled) => Err(KeyError::VersionDisabled(number)),
             Err(NoHmacKey::Missing) => Err(KeyError::NoHmacKey),
@@ -320,7 +341,7 @@ impl UseRequest for Transit<Hmac> {
     ) -> Result<Self::Output, StoreError> {
         let (version, sum) = central
             .for_transit(self.query())
-            .hmac(name, &self.request().message)
+            .hmac_by(name, self.request().hash, &self.request().message)
             .await?;
         if version == NO_HMAC_VERSION {
             return Ok(None);

@@ -28,8 +28,8 @@ use serde_json::Value;
 pub use self::batch::{BatchItem, BatchResult, batch_response};
 pub use self::digest::{DigestRequest, parse_digest_request, secret_text_response};
 pub use self::import::{
-    BackupRequest, COMPARE_BACKUP_QUERY, COMPARE_SIGNING_BACKUP_QUERY, HMAC_VERSION_HEADER,
-    IMPORT_BACKUP_QUERY, TransitQuery, VaultOrigin, parse_mounts,
+    BackupRequest, COMPARE_BACKUP_QUERY, COMPARE_SIGNING_BACKUP_QUERY, HMAC_HASH_HEADER,
+    HMAC_VERSION_HEADER, IMPORT_BACKUP_QUERY, TransitQuery, VaultOrigin, parse_mounts,
 };
 pub use self::settings::{RandomSettings, TokenSettings, TransitKeySettings, parse_settings};
 pub use self::signing::{

@@ -3,15 +3,17 @@
 
 use keswick_access::audit::Detail;
 use keswick_cluster::ClusterAdmin;
+use keswick_crypto::hash::HashAlgorithm;
 use keswick_crypto::vault::{AcceptedLosses, VaultBackup, VaultKey};
 use keswick_keys::gateway::StoreCall;
 use keswick_keys::vault_import::is_version_of;
 use keswick_keys::{
-    Decrypt, Encrypt, Generate, KeyError, Operation, Permission, Rewrap, Transit, offload_if_large,
+    Decrypt, Encrypt, Generate, KeyError, Operation, Permission, Rewrap, Transit, TransitHmac,
+    offload_if_large,
 };
 use keswick_wire::request::{parse_decrypt, parse_encrypt, parse_generate, parse_hmac};
 use keswick_wire::response;
-use keswick_wire::transit::{BackupRequest, HMAC_VERSION_HEADER, TransitQuery};
+use keswick_wire::transit::{BackupRequest, HMAC_HASH_HEADER, HMAC_VERSION_HEADER, TransitQuery};
 
 use super::key::{ciphertext_reply, parse_body, plaintext_reply, secret_reply};
 use crate::context::Api;
@@ -134,6 +136,7 @@ pub(crate) async fn use_key(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let keys = api.keys();
+    let hash_name = request.head.headers.text(HMAC_HASH_HEADER);
     let request = &request.common;
 
     match operation {
@@ -188,20 +191,37 @@ pub(crate) async fn use_key(
         }
         Operation::Hmac => {
             let message = parse_body(body, parse_hmac).await?.message;
+            let hash = hash_algorithm(hash_name)?;
             // If the requested version gives no HMACs, respond with version 0 and a sum of zeros.
             let (version, sum) = keys
-                .transit_hmac(Permission::of(request)?, message, query.version)
+                .transit_hmac(
+                    Permission::of(request)?,
+                    TransitHmac { message, hash },
+                    query.version,
+                )
                 .await?
-                .unwrap_or_default();
+                .unwrap_or_else(|| (0, vec![0; hash.digest_bytes()]));
 
             let mut reply = secret_reply(response::hmac(&sum));
             reply
                 .headers
                 .push((HMAC_VERSION_HEADER, version.to_string()));
+            reply
+                .headers
+                .extend(hash_name.map(|name| (HMAC_HASH_HEADER, name.to_owned())));
             Ok(reply)
         }
         _ => Err(ApiError::Unusable(
             "this route does not take the query 'transit'".into(),
         )),
     }
+}
+
+/// Returns the hash function called `name`, or SHA-256 if a request names none.
+pub(crate) fn hash_algorithm(name: Option<&str>) -> Result<HashAlgorithm, ApiError> {
+    let Some(name) = name else {
+        return Ok(HashAlgorithm::Sha256);
+    };
+    HashAlgorithm::parse(name)
+        .ok_or_else(|| ApiError::Unusable(format!("unsupported algorithm {name}").into()))
 }

@@ -1,13 +1,13 @@
 //! Handlers of `hmac`, `verify`, `hash` and `random` in the Vault transit API.
 //!
-//! HMACs are computed as in the KES API. They use SHA-256, don't change when the key is rotated,
-//! and are labelled as version 1. The exception is a key that was imported from Vault, which has a
-//! separate HMAC key for each imported version.
+//! HMACs use the same key as in the KES API. They don't change when the key is rotated, and are
+//! labelled as version 1. The exception is a key that was imported from Vault, which has a separate
+//! HMAC key for each imported version.
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
 use keswick_crypto::hash::HashAlgorithm;
-use keswick_keys::{Hmac, KeyError, Permission, offload_if_large};
+use keswick_keys::{Hmac, KeyError, Permission, TransitHmac, offload_if_large};
 use keswick_wire::transit::{
     BatchResult, RandomSettings, TransitRequest, parse_digest_request, secret_text_response,
 };
@@ -19,13 +19,11 @@ use super::route::{PathArguments, TransitOperation};
 use super::{batch, data_reply, invalid_request, secret_reply, settings};
 use crate::context::Api;
 use crate::handlers::key::{parse_body, random_bytes};
+use crate::handlers::vault_keys::hash_algorithm;
 use crate::message::error::ApiError;
 use crate::message::incoming::Body;
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
-
-/// The only algorithm of an HMAC, and the default algorithm of a hash.
-const SHA_256: &str = "sha2-256";
 
 /// Version number that selects the key's default version for HMACs.
 const DEFAULT_VERSION: u32 = 0;
@@ -53,11 +51,7 @@ pub(super) async fn hmac(
         .of(request.head)
         .next()
         .or(body.algorithm.as_deref());
-    if let Some(other) = algorithm.filter(|name| *name != SHA_256) {
-        return Err(ApiError::Unusable(
-            format!("unsupported algorithm '{other}'; HMACs use {SHA_256}").into(),
-        ));
-    }
+    let hash = hash_algorithm(algorithm)?;
 
     let data = validate_request(body.data)?;
     let version = key_version(&data, DEFAULT_VERSION)?;
@@ -66,11 +60,11 @@ pub(super) async fn hmac(
     if data.batch.is_some() {
         let run = async |item| {
             if verifies {
-                verify(api, request, validate_request(item)?)
+                verify(api, request, hash, validate_request(item)?)
                     .await
                     .map(BatchResult::Valid)
             } else {
-                compute(api, request, validate_request(item)?, version)
+                compute(api, request, hash, validate_request(item)?, version)
                     .await
                     .map(BatchResult::Hmac)
             }
@@ -79,10 +73,10 @@ pub(super) async fn hmac(
     }
 
     if verifies {
-        let is_valid = verify(api, request, data).await?;
+        let is_valid = verify(api, request, hash, data).await?;
         Ok(data_reply(request, &json!({ "valid": is_valid })))
     } else {
-        let hmac = compute(api, request, data, version).await?;
+        let hmac = compute(api, request, hash, data, version).await?;
         Ok(text_reply(request, "hmac", &hmac))
     }
 }
@@ -104,6 +98,7 @@ fn key_version(item: &TransitRequest, default: u32) -> Result<u32, ApiError> {
 async fn compute(
     api: &Api,
     request: &RoutedRequest<'_>,
+    hash: HashAlgorithm,
     item: TransitRequest,
     default_version: u32,
 ) -> Result<SecretString, ApiError> {
@@ -113,7 +108,7 @@ async fn compute(
         .plaintext
         .ok_or_else(|| invalid_request("missing input for HMAC"))?;
 
-    let (version, sum) = versioned_hmac(api, request, input.expose(), version)
+    let (version, sum) = versioned_hmac(api, request, hash, input.expose(), version)
         .await?
         .ok_or_else(|| invalid_request(OTHER_VERSION))?;
 
@@ -127,6 +122,7 @@ async fn compute(
 async fn verify(
     api: &Api,
     request: &RoutedRequest<'_>,
+    hash: HashAlgorithm,
     item: TransitRequest,
 ) -> Result<bool, ApiError> {
     // The parser puts the HMAC to verify, with its version, into the field `ciphertext`.
@@ -147,6 +143,7 @@ async fn verify(
     let (_, actual) = versioned_hmac(
         api,
         request,
+        hash,
         item.plaintext.unwrap_or_default().expose(),
         version,
     )
@@ -160,11 +157,17 @@ async fn verify(
 async fn versioned_hmac(
     api: &Api,
     request: &RoutedRequest<'_>,
+    hash: HashAlgorithm,
     input: &[u8],
     version: u32,
-) -> Result<Option<(u32, [u8; 32])>, KeyError> {
+) -> Result<Option<(u32, Vec<u8>)>, KeyError> {
+    let message = input.to_vec();
     api.keys()
-        .transit_hmac(Permission::of(&request.common)?, input.to_vec(), version)
+        .transit_hmac(
+            Permission::of(&request.common)?,
+            TransitHmac { message, hash },
+            version,
+        )
         .await
 }
 
@@ -179,10 +182,8 @@ pub(super) async fn hash(
     let algorithm = arguments
         .of(request.head)
         .next()
-        .or(body.algorithm.as_deref())
-        .unwrap_or(SHA_256);
-    let hash = HashAlgorithm::parse(algorithm)
-        .ok_or_else(|| ApiError::Unusable(format!("unsupported algorithm {algorithm}").into()))?;
+        .or(body.algorithm.as_deref());
+    let hash = hash_algorithm(algorithm)?;
     let encode = encoder(body.format.as_deref().unwrap_or("hex"))?;
 
     let data = validate_request(body.data)?;

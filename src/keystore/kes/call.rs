@@ -8,6 +8,7 @@ use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
 use keswick_base::limits::KEY_DESCRIPTION_BYTES_MAX;
 use keswick_base::secret::SecretBytes;
+use keswick_crypto::hash::HashAlgorithm;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_http_client::{RemoteError, RemoteResponse, Request};
 use keswick_wire::go_json::to_go_json;
@@ -15,7 +16,7 @@ use keswick_wire::key::{self, DeletedKeyList, KeyDescription};
 use keswick_wire::request;
 use keswick_wire::response::{self, DataKey};
 use keswick_wire::signing::{self, SignResponse, SignatureRequest};
-use keswick_wire::transit::{HMAC_VERSION_HEADER, TransitQuery};
+use keswick_wire::transit::{HMAC_HASH_HEADER, HMAC_VERSION_HEADER, TransitQuery};
 use zeroize::Zeroizing;
 
 use super::denial::DenialEvidence;
@@ -24,7 +25,7 @@ use super::{KesStore, STORE};
 use crate::StoreError;
 use crate::remote::IntoStoreError as _;
 
-/// Length of an HMAC in bytes.
+/// Length of an HMAC-SHA-256 in bytes.
 const HMAC_BYTES: usize = 32;
 
 impl KesStore {
@@ -186,25 +187,53 @@ impl KesStore {
         parse_response(&response, key::parse_deleted_keys)
     }
 
-    /// Computes the HMAC of `message`, and returns `(key_version, hmac)`.
+    /// Computes the HMAC-SHA-256 of `message`.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if the request fails or is rejected.
+    pub async fn hmac(&self, name: &str, message: &[u8]) -> Result<[u8; HMAC_BYTES], StoreError> {
+        let (_, hmac) = self.hmac_by(name, HashAlgorithm::Sha256, message).await?;
+        hmac.try_into().map_err(|_| incomplete_response_error())
+    }
+
+    /// Computes the HMAC of `message` with the function `hash`, and returns `(key_version, hmac)`.
     ///
     /// A handle from [`Self::for_transit`] can request a version. If that version can't compute
     /// HMACs, `key_version` is 0, and `hmac` is a filler that the caller must ignore.
     ///
     /// # Errors
     ///
-    /// [`StoreError`] if the request fails or is rejected.
-    pub async fn hmac(
+    /// [`StoreError`] if the request fails or is rejected, or if the central server lacks `hash`.
+    pub async fn hmac_by(
         &self,
         name: &str,
+        hash: HashAlgorithm,
         message: &[u8],
-    ) -> Result<(u32, [u8; HMAC_BYTES]), StoreError> {
-        let request = json(Method::PUT, "hmac", name, request::hmac(message))?;
+    ) -> Result<(u32, Vec<u8>), StoreError> {
+        let is_default = hash == HashAlgorithm::Sha256;
+        let mut request = json(Method::PUT, "hmac", name, request::hmac(message))?;
+        if !is_default {
+            request = request
+                .header(HeaderName::from_static(HMAC_HASH_HEADER), hash.as_str())
+                .map_err(|error| error.into_store(STORE))?;
+        }
+
         let response = self
             .send_expecting_ok(request.read_only(), "compute an HMAC")
             .await?;
+        if !is_default && !response.headers.contains_key(HMAC_HASH_HEADER) {
+            return Err(StoreError::RejectedByCentral {
+                status: 400,
+                message: "the central server computes HMACs only with sha2-256".to_owned(),
+            });
+        }
 
         let hmac = parse_response(&response, response::parse_hmac)?;
+        if hmac.len() != hash.digest_bytes() {
+            return Err(incomplete_response_error());
+        }
+
         // Only the response to a transit request names the version, and MinIO KES and older central
         // servers never do.
         let version = match response.headers.get(HMAC_VERSION_HEADER) {
@@ -212,7 +241,6 @@ impl KesStore {
             None => Some(FIRST_VERSION),
         };
         let version = version.ok_or_else(incomplete_response_error)?;
-        let hmac = hmac.try_into().map_err(|_| incomplete_response_error())?;
         Ok((version, hmac))
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::hash::HashAlgorithm;
 use keswick_http_client::CIRCUIT_FAILURES;
 use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
@@ -91,7 +92,14 @@ async fn responses_of_the_central_server_are_forwarded() {
     assert_eq!(encrypted, b"cipher");
     let decrypted = store.decrypt("key", b"", b"").await.expect("decrypted");
     assert_eq!(decrypted.expose(), b"plain");
-    assert_eq!(store.hmac("key", b"").await.expect("an HMAC"), (1, [0; 32]));
+    assert_eq!(store.hmac("key", b"").await.expect("an HMAC"), [0; 32]);
+
+    // This server ignores the hash function, and its HMAC has the length of the requested one.
+    let other = store.hmac_by("key", HashAlgorithm::Sha3_256, b"").await;
+    assert!(matches!(
+        other,
+        Err(StoreError::RejectedByCentral { status: 400, .. })
+    ));
     assert!(matches!(
         create(&store, "key").await,
         Err(StoreError::Exists)

@@ -156,6 +156,10 @@ impl fmt::Display for TransitQuery {
 /// if the requested version gives no HMACs.
 pub const HMAC_VERSION_HEADER: &str = "kes-hmac-version";
 
+/// Header with the hash function of an HMAC that is requested with a [`TransitQuery`], unless that
+/// is SHA-256. The response repeats it, because older releases ignore it.
+pub const HMAC_HASH_HEADER: &str = "kes-hmac-hash";
+
 /// Origin of a key that was imported from Vault or OpenBao.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
