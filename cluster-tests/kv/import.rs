@@ -160,3 +160,32 @@ async fn another_cluster_can_be_the_source() {
         ["1", "b/d/e"]
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_source_is_verified_as_the_variables_of_vault_say() {
+    let cluster = start(1, |_| {}).await;
+    let node = &cluster.nodes[0];
+    KvClient::admin(node).put("a", &["1"]).await;
+    let pem = node.run.read("server.crt");
+    let folder = node.run.path("authorities");
+    std::fs::create_dir(&folder).expect("a folder");
+    std::fs::write(folder.join("ca.pem"), &pem).expect("a file");
+    node.run.set_variable("VAULT_TOKEN", &api_key("admin"));
+
+    // Each variable stays set for the later runs, until it is emptied.
+    let line = format!(
+        "kv import-vault --from https://127.0.0.1:{} --mount secret",
+        node.port
+    );
+    for (variable, value, code, text) in [
+        ("VAULT_CAPATH", folder.to_str().expect("text"), 0, ""),
+        ("VAULT_CAPATH", "", 1, "certificate"),
+        ("VAULT_CACERT_BYTES", "x", 1, "no valid certificate"),
+        ("BAO_CACERT_BYTES", &pem, 0, ""),
+        ("VAULT_TLS_SERVER_NAME", "vault.svc", 1, "vault.svc"),
+        ("BAO_TLS_SERVER_NAME", "localhost", 0, ""),
+    ] {
+        node.run.set_variable(variable, value);
+        assert_kes(node, &line, code, &[text]);
+    }
+}

@@ -86,8 +86,14 @@ impl Source<'_> {
     /// settings and the namespace come from the environment.
     pub(crate) fn open(&self, mount: &str) -> Result<SourceEngine, Failure> {
         let path = |name| variable(name).map(Into::into);
+        // The first variable that is set applies, in the same order as in Vault's own client.
+        let roots = path("CACERT")
+            .map(Roots::Only)
+            .or_else(|| variable("CACERT_BYTES").map(Roots::OnlyPem))
+            .or_else(|| path("CAPATH").map(Roots::Only));
         let tls = TlsOptions {
-            roots: path("CACERT").map_or(Roots::System, Roots::Only),
+            roots: roots.unwrap_or(Roots::System),
+            server_name: variable("TLS_SERVER_NAME"),
             client_certificate: path("CLIENT_CERT").zip(path("CLIENT_KEY")),
         };
 

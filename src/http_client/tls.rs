@@ -74,8 +74,8 @@ impl TlsConfigs {
                 }
                 TrustedServerCertificates::File(path) => {
                     let roots = TrustedRoots {
-                        system: false,
                         others: vec![path],
+                        ..TrustedRoots::default()
                     };
                     let verifier = server_verifier(roots, Vec::new(), &provider)?;
                     (Arc::clone(&verifier), verifier)
@@ -83,7 +83,7 @@ impl TlsConfigs {
                 TrustedServerCertificates::Pinned(pinned) => {
                     let roots = TrustedRoots {
                         system: true,
-                        others: Vec::new(),
+                        ..TrustedRoots::default()
                     };
                     let remote = server_verifier(roots.clone(), Vec::new(), &provider)?;
                     if pinned.is_empty() {
@@ -102,12 +102,16 @@ impl TlsConfigs {
 }
 
 /// Root certificates for verifying a server.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct TrustedRoots {
     /// Whether to trust the system's root certificates.
     system: bool,
     /// Files or directories with additional root certificates.
     others: Vec<PathBuf>,
+    /// Additional root certificates that are in no file.
+    certificates: Vec<CertificateDer<'static>>,
+    /// Name for which the roots must vouch, instead of the host in the server's address.
+    server_name: Option<ServerName<'static>>,
 }
 
 /// Builds the TLS configuration for a third-party service, with `credentials` as the client
@@ -177,9 +181,10 @@ fn server_verifier(
         paths.extend(system_root_paths());
     }
 
+    let server_name = roots.server_name.clone();
     let own_provider = Arc::clone(provider);
     let read = move || {
-        let mut trusted = Vec::new();
+        let mut trusted = roots.certificates.clone();
         for path in &roots.others {
             trusted.extend(files::load_ca_certificates(path)?);
         }
@@ -192,7 +197,10 @@ fn server_verifier(
             .map_err(|error| TlsError::Setup(error.into()))
     };
 
-    Ok(Arc::new(ReloadingVerifier(Reloaded::new(paths, read)?)))
+    Ok(Arc::new(ReloadingVerifier {
+        verifier: Reloaded::new(paths, read)?,
+        server_name,
+    }))
 }
 
 fn config(

@@ -203,7 +203,7 @@ pub fn client(
     let settings = ClientSettings {
         tls: TlsOptions {
             roots,
-            client_certificate: None,
+            ..TlsOptions::default()
         },
         ..ClientSettings::new(store, vec![address])
     };

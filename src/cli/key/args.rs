@@ -37,10 +37,11 @@ pub(crate) enum KeyCommand {
     #[command(
         override_usage = "kes key import-vault [options] --from <url> [<pattern>...]",
         after_help = "Patterns select names: * ? [a-z]. The source is reached with VAULT_TOKEN, \
-                      VAULT_CACERT, VAULT_NAMESPACE,\n\
-                      VAULT_CLIENT_CERT and VAULT_CLIENT_KEY, or the same variables with BAO_. A \
-                      repeated run compares\n\
-                      every version. The exit status is 3 if a key was not copied, or differs.\n\n\
+                      VAULT_CACERT, VAULT_CACERT_BYTES,\n\
+                      VAULT_CAPATH, VAULT_TLS_SERVER_NAME, VAULT_NAMESPACE, VAULT_CLIENT_CERT and \
+                      VAULT_CLIENT_KEY,\n\
+                      or the same variables with BAO_. A repeated run compares every version.\n\
+                      The exit status is 3 if a key was not copied, or differs.\n\n\
                       Examples:\n    $ kes key import-vault --from https://vault:8200 \
                       --make-exportable --dry-run\n    \
                       $ kes key import-vault --from https://vault:8200 --make-exportable 'my-*'"

@@ -24,7 +24,7 @@ async fn the_server_certificate_must_be_from_a_trusted_ca() {
     let pki = TempCertificateDirectory::generate();
     let options = |roots| TlsOptions {
         roots,
-        client_certificate: None,
+        ..TlsOptions::default()
     };
     let error = status(&pki, false, options(Roots::System))
         .await
@@ -57,11 +57,12 @@ async fn the_client_presents_its_certificate() {
     let roots = Roots::Only(pki.path("ca.pem"));
     let anonymous = TlsOptions {
         roots: roots.clone(),
-        client_certificate: None,
+        ..TlsOptions::default()
     };
     assert!(status(&pki, true, anonymous).await.is_err());
     let files = (pki.path("client.pem"), pki.path("client.key"));
     let with_certificate = TlsOptions {
+        server_name: None,
         roots,
         client_certificate: Some(files),
     };
@@ -75,6 +76,7 @@ fn errors_name_unusable_tls_files() {
     std::fs::create_dir(pki.path("none")).expect("a directory");
     let error = |roots, client_certificate| {
         let loaded = TlsOptions {
+            server_name: None,
             roots,
             client_certificate,
         }

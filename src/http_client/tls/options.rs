@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use keswick_crypto::tls::pem;
+use rustls::pki_types::ServerName;
+
 use crate::tls::{self, Credentials, TrustedRoots};
 
 /// CAs that are trusted to verify the service.
@@ -12,6 +15,8 @@ pub enum Roots {
     System,
     /// Only the CAs in this file or directory.
     Only(PathBuf),
+    /// Only the CAs in this PEM text.
+    OnlyPem(String),
     /// The system's CAs, plus those in this file or directory.
     SystemAnd(PathBuf),
     /// The system's CAs, plus those in each of these files.
@@ -27,6 +32,8 @@ pub struct TlsOptions {
     pub roots: Roots,
     /// PEM files with the client's certificate chain and private key, in this order.
     pub client_certificate: Option<(PathBuf, PathBuf)>,
+    /// Name that the service's certificate must have, instead of the host in its address.
+    pub server_name: Option<String>,
 }
 
 /// Error from creating an HTTP client: a TLS file is unusable, or there is no address.
@@ -60,10 +67,30 @@ impl TlsOptions {
         &self,
         credentials: Credentials,
     ) -> Result<rustls::ClientConfig, SetUpError> {
-        let trusted = |system, others| Some(TrustedRoots { system, others });
+        let server_name = self.server_name.as_ref().map(|name| {
+            ServerName::try_from(name.clone())
+                .map_err(|_| SetUpError(format!("'{name}' is not a valid TLS server name")))
+        });
+        let defaults = TrustedRoots {
+            server_name: server_name.transpose()?,
+            ..TrustedRoots::default()
+        };
+
+        let trusted = |system, others| {
+            Some(TrustedRoots {
+                system,
+                others,
+                ..defaults.clone()
+            })
+        };
         let roots = match &self.roots {
             Roots::System => trusted(true, Vec::new()),
             Roots::Only(path) => trusted(false, vec![path.clone()]),
+            Roots::OnlyPem(text) => Some(TrustedRoots {
+                certificates: pem::certificates(text.as_bytes())
+                    .map_err(|_| SetUpError::new("the CA's text has no valid certificate"))?,
+                ..defaults.clone()
+            }),
             Roots::SystemAnd(path) => trusted(true, vec![path.clone()]),
             Roots::SystemAndFiles(paths) => trusted(true, paths.clone()),
             Roots::Unverified => None,

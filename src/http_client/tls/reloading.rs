@@ -27,7 +27,11 @@ impl ResolvesClientCert for ReloadingCertificate {
 
 /// Verifies servers with the current root certificates.
 #[derive(Debug)]
-pub(super) struct ReloadingVerifier(pub(super) Reloaded<Arc<TrustedServerVerifier>>);
+pub(super) struct ReloadingVerifier {
+    pub(super) verifier: Reloaded<Arc<TrustedServerVerifier>>,
+    /// Name that the certificate must have, instead of the host in the server's address.
+    pub(super) server_name: Option<ServerName<'static>>,
+}
 
 impl ServerCertVerifier for ReloadingVerifier {
     fn verify_server_cert(
@@ -38,7 +42,8 @@ impl ServerCertVerifier for ReloadingVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.0
+        let name = self.server_name.as_ref().unwrap_or(name);
+        self.verifier
             .current()
             .verify_server_cert(end_entity, intermediates, name, ocsp, now)
     }

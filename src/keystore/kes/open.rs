@@ -232,7 +232,7 @@ fn client(
         tls: TlsOptions {
             roots: config.ca.clone().map_or(Roots::System, Roots::Only),
             // The client certificate comes from `credentials` instead.
-            client_certificate: None,
+            ..TlsOptions::default()
         },
         status_of: error_mapping::status_of,
         failure_of: error_mapping::failure_of,

@@ -118,7 +118,7 @@ impl Api {
         let client = HttpClient::new(ClientSettings {
             tls: TlsOptions {
                 roots: settings.ca.clone().map_or(Roots::System, Roots::Only),
-                client_certificate: None,
+                ..TlsOptions::default()
             },
             status_of,
             ..ClientSettings::new(STORE, vec![url.clone()])

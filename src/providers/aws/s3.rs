@@ -98,7 +98,7 @@ impl S3Bucket {
             let client = HttpClient::new(ClientSettings {
                 tls: TlsOptions {
                     roots: settings.ca.clone().map_or(Roots::System, Roots::Only),
-                    client_certificate: None,
+                    ..TlsOptions::default()
                 },
                 request_timeout: TRANSFER_TIMEOUT,
                 // A busy store must not open the circuit breaker, because `send` waits for it.

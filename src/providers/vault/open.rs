@@ -144,6 +144,7 @@ fn client(config: &VaultConfig) -> Result<HttpClient, RestOpenError> {
             roots,
             // The settings have the key first, and the HTTP client takes the certificate first.
             client_certificate: client_certificate.map(|(key, chain)| (chain, key)),
+            server_name: None,
         },
         // A standby may redirect to the active node.
         redirects: Redirects::AnyHost,

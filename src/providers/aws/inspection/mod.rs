@@ -280,7 +280,7 @@ fn http_client(
     let client = HttpClient::new(ClientSettings {
         tls: TlsOptions {
             roots: roots.clone(),
-            client_certificate: None,
+            ..TlsOptions::default()
         },
         // An error about one object must not open the circuit breaker.
         failure_of: |_| None,
