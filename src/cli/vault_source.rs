@@ -16,7 +16,7 @@ use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input::trim_input;
 use keswick_client::ClientError;
 use keswick_http_client::{RemoteError, Roots, TlsOptions};
-use keswick_providers::vault::SourceEngine;
+use keswick_providers::vault::{SourceEngine, UnusableAddress};
 
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_note};
@@ -71,7 +71,11 @@ impl SourceFlags {
             .ok_or_else(|| usage("no token specified; set VAULT_TOKEN, or use --token-file"))?;
 
         let token = SecretString::new(trim_input(token.expose()).to_owned());
-        Ok(Source { address, token })
+        Ok(Source {
+            address,
+            token,
+            unusable_address: UnusableAddress::default(),
+        })
     }
 }
 
@@ -79,6 +83,7 @@ impl SourceFlags {
 pub(crate) struct Source<'a> {
     address: &'a str,
     token: SecretString,
+    unusable_address: UnusableAddress,
 }
 
 impl Source<'_> {
@@ -106,6 +111,7 @@ impl Source<'_> {
         )
         .map_err(|problem| Failure::Refused(format!("invalid source: {problem}")))?;
 
+        source.unusable_address = self.unusable_address.clone();
         source.on_wait = || {
             static NOTE: Once = Once::new();
             NOTE.call_once(|| {

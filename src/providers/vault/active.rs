@@ -3,7 +3,7 @@
 //! Only needed for servers that don't report their [replication progress](super::progress). Servers
 //! that do can forward the request themselves.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use http::Method;
 use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, Token};
@@ -26,6 +26,8 @@ impl Api {
         let active = ActiveNode {
             client: &self.client,
             setting: "keystore.vault.endpoint",
+            // A server tries the address again each time, because it may work later.
+            unusable: &UnusableAddress::default(),
         };
         let Some(address) = active.find().await? else {
             return self.call(request).await;
@@ -47,11 +49,30 @@ impl Api {
     }
 }
 
+/// The last `api_addr` that could not be used, and the reason. Clones share it, so that a command
+/// waits only once for an address that it can't reach.
+#[derive(Clone, Default)]
+pub struct UnusableAddress(Arc<Mutex<Option<(String, String)>>>);
+
+impl UnusableAddress {
+    /// Returns why `address` could not be used, or `None` if that is not known.
+    fn reason(&self, address: &str) -> Option<String> {
+        let (known, reason) = self.lock().clone()?;
+        (known == address).then_some(reason)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(String, String)>> {
+        // Ignore poisoning: the value is only ever replaced as a whole.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Looks up the active node of the Vault that `client` connects to.
 pub(super) struct ActiveNode<'a> {
     pub(super) client: &'a HttpClient,
     /// Name of the setting or flag with the client's address, for error messages.
     pub(super) setting: &'static str,
+    pub(super) unusable: &'a UnusableAddress,
 }
 
 impl ActiveNode<'_> {
@@ -62,7 +83,7 @@ impl ActiveNode<'_> {
         let leader = match self.leader().await {
             // A proxy may allow only the paths that MinIO KES needs, which exclude `sys/leader`.
             Err(error) if error.is_refusal() => {
-                self.ensure_no_stale_standby(&error).await?;
+                self.ensure_no_stale_standby(&error.to_string()).await?;
                 return Ok(None);
             }
             leader => leader?,
@@ -76,13 +97,18 @@ impl ActiveNode<'_> {
             return Err(no_active_node("Vault has no active node at the moment"));
         }
 
-        match self.active_address(&leader.leader_address).await {
-            Ok(address) => Ok(Some(address)),
-            Err(error) => {
-                self.ensure_no_stale_standby(&error).await?;
-                Ok(None)
-            }
-        }
+        let advertised = leader.leader_address;
+        let reason = match self.unusable.reason(&advertised) {
+            Some(reason) => reason,
+            None => match self.active_address(&advertised).await {
+                Ok(address) => return Ok(Some(address)),
+                Err(error) => error.to_string(),
+            },
+        };
+        *self.unusable.lock() = Some((advertised, reason.clone()));
+
+        self.ensure_no_stale_standby(&reason).await?;
+        Ok(None)
     }
 
     /// Checks that the node at `address`, which has just responded, is still active.
@@ -133,7 +159,7 @@ impl ActiveNode<'_> {
 
     /// Checks that the configured address doesn't lead to a standby that may serve stale data.
     /// `error` explains why the active node can't be reached directly.
-    async fn ensure_no_stale_standby(&self, error: &RemoteError) -> Result<(), RemoteError> {
+    async fn ensure_no_stale_standby(&self, error: &str) -> Result<(), RemoteError> {
         for _ in 0..STANDBY_PROBES {
             let address = self.client.preferred_address();
             let health = self.health(address).await?;

@@ -49,6 +49,7 @@ use keswick_keystore::remote::{
 };
 use keswick_keystore::{KeystoreGuarantees, PermissionCheck, StoreDescription, StoreError};
 
+pub use active::UnusableAddress;
 use api::{Api, STORE, failed, refused};
 pub use config::{KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit};
 use engine::Engine;

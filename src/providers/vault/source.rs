@@ -16,8 +16,9 @@ use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::remote::IntoStoreError as _;
 use reqwest::Url;
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
-use super::active::ActiveNode;
+use super::active::{ActiveNode, UnusableAddress};
 use super::api::{STORE, in_namespace, refusal, with_token};
 use super::listing::{FIRST_PAGE, LIMITED_LISTING, ONE_PAGE};
 use super::path::engine_path;
@@ -37,6 +38,8 @@ pub struct SourceEngine {
     rate_limit_waiter: QuotaWaiter,
     /// Called each time that a request waits for a rate limit.
     pub on_wait: fn(),
+    /// The active node's address, if it is unusable. The engines of one server can share this.
+    pub unusable_address: UnusableAddress,
 }
 
 impl SourceEngine {
@@ -70,6 +73,7 @@ impl SourceEngine {
             has_probed: AtomicBool::new(false),
             rate_limit_waiter: QuotaWaiter::default(),
             on_wait: || {},
+            unusable_address: UnusableAddress::default(),
             namespace: namespace.to_owned(),
             engine: engine_path(&[], mount, &[]).ok_or("the mount must not contain '..'")?,
         })
@@ -143,7 +147,7 @@ impl SourceEngine {
             let request = Request::new(Method::GET, format!("{folder}{query}"));
             match self.send(request, what).await {
                 Err(RemoteError::Refused { status: 404, .. }) => Ok(Vec::new()),
-                response => Ok(data::<Names>(&response?)?.keys),
+                response => entries(&response?),
             }
         };
 
@@ -181,6 +185,7 @@ impl SourceEngine {
         let active = ActiveNode {
             client: &self.client,
             setting: "--from",
+            unusable: &self.unusable_address,
         };
         // The cluster's ID comes with the replication index, so it is known only if there is one.
         let reports_index = self.progress.cluster().is_some();
@@ -202,10 +207,69 @@ impl SourceEngine {
     }
 }
 
+/// Returns the entries in the `response` to a listing.
+fn entries(response: &RemoteResponse) -> Result<Vec<String>, RemoteError> {
+    // HashiCorp Vault omits `keys` for a folder that has been emptied.
+    let is_empty = || data::<Map<String, Value>>(response).is_ok_and(|data| data.is_empty());
+    match data::<Names>(response) {
+        Err(_) if is_empty() => Ok(Vec::new()),
+        names => Ok(names?.keys),
+    }
+}
+
 /// Parses the `data` field of a Vault response.
 pub(super) fn data<T: DeserializeOwned>(response: &RemoteResponse) -> Result<T, RemoteError> {
     response
         .json::<Reply<T>>()?
         .data
         .ok_or_else(|| RemoteError::Malformed("the response has no data".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_test_services::server::{FakeResponse, FakeServer};
+    use serde_json::json;
+
+    use super::*;
+
+    /// Starts an active Vault that advertises `api_addr`, and responds to a listing with `listing`.
+    fn start(api_addr: String, listing: Value) -> FakeServer {
+        FakeServer::start(move |request| {
+            let body = match &*request.path {
+                "/v1/sys/leader" => json!({"ha_enabled": true, "leader_address": api_addr}),
+                "/v1/sys/health" => json!({"initialized": true, "sealed": false, "standby": false}),
+                _ => json!({ "data": listing }),
+            };
+            FakeResponse::json(200, &body)
+        })
+    }
+
+    fn open(vault: &FakeServer) -> SourceEngine {
+        let token = SecretString::new("token".to_owned());
+        SourceEngine::new(&vault.url(), "kv", "", token, TlsOptions::default()).expect("a source")
+    }
+
+    #[tokio::test]
+    async fn an_unusable_address_is_tried_once_for_all_engines() {
+        let pod = FakeServer::start(|_| FakeResponse::text(200, "another service"));
+        let vault = start(pod.url(), json!({"keys": ["a"]}));
+        let (first, mut second) = (open(&vault), open(&vault));
+        second.unusable_address = first.unusable_address.clone();
+
+        for source in [&first, &first, &second] {
+            assert_eq!(
+                source.list("/v1/kv/", "list").await,
+                Ok(vec!["a".to_owned()])
+            );
+        }
+        assert_eq!(pod.log().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn only_empty_data_is_an_empty_folder() {
+        for (listing, expected) in [(json!({}), Some(Vec::new())), (json!({"a": "b"}), None)] {
+            let vault = start("no URL".to_owned(), listing);
+            assert_eq!(open(&vault).list("/v1/kv/", "list").await.ok(), expected);
+        }
+    }
 }
