@@ -75,6 +75,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
         "derives signing keys",
         "not from Vault",
         "1 to 80",
+        "24 characters longer",
     ];
     assert_import(node, &bao, "--make-exportable --dry-run", 3, &reasons);
     assert_import(node, &bao, "a.b", 3, &["allows no backup"]);

@@ -63,6 +63,10 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
     let patterns = parse_patterns(args)?;
     let names = select_names(&copiers, &patterns).await?;
     note_keys_deleted_at_source(cluster, &names, &patterns).await;
+    print_note(
+        "new and rewrapped ciphertexts are about 24 characters longer than the source's; make \
+         sure that they fit where clients store them",
+    );
 
     let copies = names
         .iter()
