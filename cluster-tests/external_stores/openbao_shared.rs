@@ -265,12 +265,9 @@ fn import(bao: &SharedBao, node: &Node) {
     );
 }
 
-/// Starts a server that migrates the keys to the directory `live`.
-fn start_migrating_server(bao: &SharedBao, run: &Arc<TestDirectory>) -> Server {
-    let source = bao
-        .store
-        .replace("keystore:", "from:")
-        .replace('\n', "\n  ");
+/// Starts a server that migrates the keys from `store` to the directory `live`.
+fn start_migrating_server(store: &str, run: &Arc<TestDirectory>) -> Server {
+    let source = store.replace("keystore:", "from:").replace('\n', "\n  ");
     let migrating = format!("{}migrate:\n  {source}\n", config(&directory_store("live")));
     Server::with_config(run, "server.yml", &migrating)
 }
@@ -278,7 +275,7 @@ fn start_migrating_server(bao: &SharedBao, run: &Arc<TestDirectory>) -> Server {
 fn migrate_a_single_server(bao: &SharedBao) {
     let run = TestDirectory::new();
     let target = directory_store("live");
-    let server = start_migrating_server(bao, &run);
+    let server = start_migrating_server(&bao.store, &run);
     wait_for("the copy", 4 * WAIT_TIMEOUT, || {
         (server.stderr() + &server.stdout())
             .contains("all keys copied")
@@ -320,7 +317,7 @@ fn refuse_moves_with_limited_listings(bao: &SharedBao, front: &Node, importer: &
 
     let run = TestDirectory::new();
     assert_output(&run_migrate(bao, &run), 1, &[REFUSAL]);
-    start_migrating_server(bao, &run).until_logged(&[REFUSAL]);
+    start_migrating_server(&bao.store, &run).until_logged(&[REFUSAL]);
     // That server has also written its predefined key to the source.
     let predefined = "kv/metadata/kes/predefined-key";
     bao.active.root_request("DELETE", predefined, &Value::Null);
@@ -390,4 +387,31 @@ async fn every_move_copies_all_keys_and_leaves_other_entries_alone() {
     migrate_a_single_server(&bao);
 
     assert_eq!(bao.foreign_entries(), before);
+}
+
+#[test]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+fn a_small_migration_stays_below_a_quota_that_would_block_the_clients() {
+    let run = TestDirectory::new();
+    let bao = Bao::start(&run);
+    bao.mount("kv", "2");
+    let role = bao.app_role(documented_block("hcl"), &usual_role());
+    for number in 0..150 {
+        let name = format!("k{number}");
+        bao.put(
+            &format!("kv/data/kes/{name}"),
+            &json!({"data": {&name: new_stored_key()}}),
+        );
+    }
+    // After one request too many, the migration could not end during this test.
+    let quota = json!({"path": "kv/", "rate": 100, "block_interval": "1h"});
+    bao.put("sys/quotas/rate-limit/kv", &quota);
+
+    let server = start_migrating_server(&documented_store(&bao, &role), &run);
+    wait_for("the copy", WAIT_TIMEOUT, || {
+        (server.stderr() + &server.stdout())
+            .contains("all keys copied")
+            .then_some(())
+    });
+    bao.root_request("GET", "kv/data/kes/k0", &Value::Null);
 }

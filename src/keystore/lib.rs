@@ -303,6 +303,8 @@ pub struct KeystoreGuarantees {
     /// Maximum delay before listings reflect a created or deleted key. Reads by name don't have
     /// this delay.
     pub listing_lag: Duration,
+    /// Whether the service may block all requests for a while after one has exceeded its quota.
+    pub may_block_after_quota: bool,
 }
 
 impl KeystoreGuarantees {
@@ -311,6 +313,7 @@ impl KeystoreGuarantees {
         has_atomic_create: true,
         ignores_case: false,
         listing_lag: Duration::ZERO,
+        may_block_after_quota: false,
     };
 }
 

@@ -71,6 +71,12 @@ struct State {
 }
 
 impl QuotaWaiter {
+    /// Limits the calls to 25 a second, a rate that then rises slowly until the first 429. Does
+    /// nothing if the rate is limited already.
+    pub fn start_slowly(&self) {
+        self.state().pace.start_slowly();
+    }
+
     /// Runs `call`, and repeats it while it is [throttled](StoreError::is_throttled). A call that
     /// has been throttled is also repeated after other transient errors, because its earlier
     /// attempt may still hold a lock.
@@ -213,10 +219,10 @@ mod tests {
         tokio::join!(starved, others).0.expect("not given up");
     }
 
-    /// The service allows 50 calls in each second, and blocks all calls for 30 s after one more.
-    #[tokio::test(start_paused = true)]
-    async fn concurrent_calls_stay_below_a_quota_that_they_have_exceeded() {
-        let (began, waiter) = (Instant::now(), QuotaWaiter::default());
+    /// Makes `count` calls to a service that allows 50 calls in each second, and blocks all calls
+    /// for 30 s after one more. Returns the number of these blocks.
+    async fn blocks_during(count: usize, waiter: &QuotaWaiter) -> usize {
+        let began = Instant::now();
         let (current_second, calls_in_second) = (Cell::new(0), Cell::new(0));
         let (blocks, blocked_until) = (Cell::new(0), Cell::new(began));
         let call = || {
@@ -235,15 +241,40 @@ mod tests {
             ready(is_allowed.then_some(()).ok_or_else(|| refused(429)))
         };
 
-        let results = stream::iter(0..5000)
+        let results = stream::iter(0..count)
             .map(|_| waiter.run(call))
             .buffer_unordered(32)
             .collect::<Vec<_>>()
             .await;
 
         assert!(results.iter().all(Result::is_ok));
-        assert_eq!(blocks.get(), 1);
+        blocks.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_calls_stay_below_a_quota_that_they_have_exceeded() {
+        let began = Instant::now();
+        assert_eq!(blocks_during(5000, &QuotaWaiter::default()).await, 1);
         assert!(began.elapsed() < Duration::from_secs(300));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_start_exceeds_a_quota_late_and_once() {
+        for (count, blocks) in [(2500, 0), (9000, 1)] {
+            let waiter = QuotaWaiter::default();
+            waiter.start_slowly();
+            assert_eq!(blocks_during(count, &waiter).await, blocks, "{count}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_start_makes_100_000_calls_in_seven_minutes() {
+        let (began, waiter) = (Instant::now(), QuotaWaiter::default());
+        waiter.start_slowly();
+        for _ in 0..100_000 {
+            waiter.run(|| ready(Ok(()))).await.expect("a success");
+        }
+        assert!(began.elapsed() < Duration::from_secs(7 * 60));
     }
 
     #[tokio::test(start_paused = true)]

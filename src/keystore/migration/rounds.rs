@@ -174,6 +174,12 @@ impl<C: KeyCopier> Round<'_, C> {
         let progress = self.progress;
         let waiter = progress.waiter();
 
+        // The first 429 of such a keystore would block the requests of clients too.
+        let may_block = |store: &dyn KeyStore| store.properties().may_block_after_quota;
+        if may_block(copier.source()) || may_block(copier.target()) {
+            waiter.start_slowly();
+        }
+
         let copies = stream::iter(names).map(|name| async move {
             let Some(parsed) = KeyName::parse(&name) else {
                 // Skip an invalid name, which no request can refer to.

@@ -4,6 +4,9 @@
 //! Until the first 429, calls are not delayed, and only their rate is measured. The first 429 sets
 //! the pace to half of that rate. Each later 429 halves the pace again, and a long time without one
 //! raises it.
+//!
+//! After a *slow start*, calls are spaced out from the beginning, and the pace rises until the
+//! first 429. A small migration then ends before it reaches the quota.
 
 use std::time::Duration;
 
@@ -24,9 +27,15 @@ const MEASUREMENT_MAX: Duration = Duration::from_secs(60);
 /// block all requests for a while after each 429.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(5 * 60);
 
+/// Time between two calls at the beginning of a slow start.
+const SLOW_START_INTERVAL: Duration = Duration::from_millis(40);
+
+/// Duration of the calls after which a slow start becomes a tenth faster.
+const SLOW_START_STEP: Duration = Duration::from_secs(10);
+
 /// The rate at which calls may start.
 pub(super) struct Pace {
-    /// Time between the starts of two calls. Zero until the first 429.
+    /// Time between the starts of two calls. Zero until the first 429 or a slow start.
     interval: Duration,
     /// Earliest start of the next call.
     next_at: Instant,
@@ -34,6 +43,8 @@ pub(super) struct Pace {
     since: Instant,
     /// Number of calls that have succeeded since then.
     successes: u32,
+    /// Whether a slow start has begun, and no 429 has ended it.
+    is_rising: bool,
 }
 
 impl Default for Pace {
@@ -44,11 +55,20 @@ impl Default for Pace {
             next_at: now,
             since: now,
             successes: 0,
+            is_rising: false,
         }
     }
 }
 
 impl Pace {
+    /// Begins a slow start, unless calls are spaced out already.
+    pub(super) fn start_slowly(&mut self) {
+        if self.interval.is_zero() {
+            self.set_interval(SLOW_START_INTERVAL);
+            self.is_rising = true;
+        }
+    }
+
     /// Reserves a turn for one call, and returns when that call may start.
     pub(super) fn reserve(&mut self) -> Instant {
         let elapsed = self.since.elapsed();
@@ -69,6 +89,11 @@ impl Pace {
 
     pub(super) fn record_success(&mut self) {
         self.successes = self.successes.saturating_add(1);
+
+        // Count calls instead of time, so that a pause doesn't raise the pace.
+        if self.is_rising && self.interval * self.successes >= SLOW_START_STEP {
+            self.set_interval(self.interval * 10 / 11);
+        }
     }
 
     /// Halves the rate, because a call whose turn was reserved at `reserved_at` got a 429.
@@ -86,7 +111,8 @@ impl Pace {
         // the quota has been renewed since the last slowdown, which a successful call proves.
         let was_made_at_current_rate = reserved_at >= self.since;
         let was_quota_renewed = self.successes > 0;
-        if was_made_at_current_rate && was_quota_renewed {
+        let ends_slow_start = std::mem::take(&mut self.is_rising);
+        if ends_slow_start || (was_made_at_current_rate && was_quota_renewed) {
             self.set_interval((2 * self.interval).min(INTERVAL_MAX));
         }
     }

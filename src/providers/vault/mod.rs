@@ -234,6 +234,7 @@ impl RemoteStore for VaultStore {
     fn guarantees(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
             has_atomic_create: self.layout.version == KvVersion::V2,
+            may_block_after_quota: true,
             ..KeystoreGuarantees::STRICT
         }
     }

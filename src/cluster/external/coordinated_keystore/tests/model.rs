@@ -495,6 +495,7 @@ impl KeyStore for Store {
     fn properties(&self) -> KeystoreGuarantees {
         let values = self.values.lock().expect("a lock");
         KeystoreGuarantees {
+            may_block_after_quota: false,
             has_atomic_create: self.behavior.is_atomic,
             ignores_case: values.ignores_case,
             listing_lag: values.lag,
