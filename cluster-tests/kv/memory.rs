@@ -13,9 +13,9 @@ use crate::harness::server::api_settings::AWS_KMS_API;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// A limit that suffices for about a dozen large secrets.
-const SMALL_LIMIT: u32 = 46 << 20;
+const SMALL_LIMIT: u32 = 123 << 19;
 
-const REFUSAL: &str = "the cluster is full: a node needs 47 MiB of memory";
+const REFUSAL: &str = "the cluster is full: a node needs 62 MiB of memory";
 
 fn limit_memory(node: &Node, bytes: u32) {
     node.run

@@ -20,16 +20,17 @@ const SCARCE_BYTES: u64 = 512 * MIB;
 /// Memory of a server without keys and clients.
 const IDLE_BYTES: u64 = 24 * MIB;
 
-/// Further memory of a node with an empty state, for its database and the other members.
-const NODE_BYTES: u64 = 20 * MIB;
+/// Further memory of a node, for its database and the other members. Many changes take this much
+/// even if the state stays small.
+const NODE_BYTES: u64 = 36 * MIB;
 
 /// Memory for the caches of the database, for log entries in flight, and for freed memory that the
 /// allocator keeps. It is modelled as two parts that grow with the state.
 const CACHES: [CacheGrowth; 2] = [
-    // The steep initial growth, which reaches its maximum at about 5 MiB of state.
+    // The steep initial growth, which reaches its maximum at about 7 MiB of state.
     CacheGrowth {
-        bytes_per_state_byte: 7,
-        bytes_max: 36 * MIB,
+        bytes_per_state_byte: 3,
+        bytes_max: 20 * MIB,
     },
     // The cache of a second database, which is open while the state is copied into it.
     CacheGrowth {

@@ -324,7 +324,10 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
         return (Call(method, path + name, nodes.token if path.startswith("/v1/secret") else {}, body) for name in names)
 
     def step(name: str, calls: Iterator[Call], streams: int = 30) -> None:
-        measure(nodes, name, lambda: print(nodes.send(calls, streams)))
+        results: dict[str, int] = {}
+        measure(nodes, name, lambda: results.update(nodes.send(calls, streams)))
+        assert results.get("ok"), results
+        print(results)
 
     few = [f"few-{number}" for number in range(16)]
     many = (scattered_name(number) for number in itertools.count())
@@ -362,12 +365,10 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
         remove, routes = ("/v1/secret/metadata/", "/v1/cluster/kv") if is_secret else ("/v1/key/delete/", "/v1/key")
         for verb in ("restore", "purge"):
             step("removal", for_each("DELETE", remove, names))
-            if is_secret:
-                targets = [(f"secret/{name}", {}) for name in names]
-            else:
-                targets = [(key["name"], {"id": key["id"]}) for key in json.loads(shell("kes key ls --deleted --json"))]
+            listing = json.loads(shell(f"kes {'kv' if is_secret else 'key'} ls --deleted --json"))
+            targets = [(item["path" if is_secret else "name"], {"id": item["id"]}) for item in listing]
             # A purge waits for the rewriting of the databases, so many must be in flight.
-            step(verb, (Call("POST", f"{routes}/{verb}/{name}", body=json.dumps(body).encode()) for name, body in targets), 200)
+            step(verb, (Call("POST", f"{routes}/{verb}/{name}", body=json.dumps(body).encode()) for name, body in targets), 200 if len(targets) > 1000 else 30)
         measure(nodes, "rewriting", lambda: nodes.until("new databases", lambda: all(map(rewrites, nodes.machines))))
     shell("kes key create another")
 

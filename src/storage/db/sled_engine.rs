@@ -22,6 +22,10 @@ use crate::error::{DbError, to_io_error};
 /// replication reads the newest entries.
 const DB_CACHE_BYTES: u64 = 4 << 20;
 
+/// Replaces [`DB_CACHE_BYTES`] under a small memory limit. A page of small records takes several
+/// times its size.
+const DB_CACHE_BYTES_IF_MEMORY_IS_SCARCE: u64 = 256 << 10;
+
 /// Number of read or written bytes for which a dummy lookup is made, so that sled evicts pages.
 ///
 /// sled's cache has 256 parts, and evicts pages from a part only after 64 accesses to it. A scan or
@@ -31,6 +35,9 @@ pub(super) const BYTES_PER_ACCESS: usize = 2 << 10;
 
 /// Replaces [`BYTES_PER_ACCESS`] under a small memory limit, for a cache of about 4 MiB.
 const BYTES_PER_ACCESS_IF_MEMORY_IS_SCARCE: usize = 256;
+
+/// Memory that is counted for the page that any change loads, in addition to the changed value.
+const PAGE_BYTES_MIN: usize = 1 << 10;
 
 /// Number of removed bytes after which the removal of a tree waits for the disk. sled would
 /// otherwise queue its writes in memory without a limit.
@@ -63,9 +70,17 @@ pub(super) struct SledTree {
 impl Engine for SledEngine {
     fn open(&self, path: &Path) -> Result<Box<dyn Database>, EngineOpenFailure> {
         let interval_ms = u64::try_from(DB_FLUSH_INTERVAL.as_millis()).unwrap_or(u64::MAX);
+        let (cache_bytes, bytes_per_access) = if memory::is_scarce() {
+            (
+                DB_CACHE_BYTES_IF_MEMORY_IS_SCARCE,
+                BYTES_PER_ACCESS_IF_MEMORY_IS_SCARCE,
+            )
+        } else {
+            (DB_CACHE_BYTES, BYTES_PER_ACCESS)
+        };
         let config = sled::Config::new()
             .path(path)
-            .cache_capacity(DB_CACHE_BYTES)
+            .cache_capacity(cache_bytes)
             // Keep the background thread enabled: nothing else reclaims space in the data file.
             .flush_every_ms(Some(interval_ms));
 
@@ -89,11 +104,6 @@ impl Engine for SledEngine {
         let file = File::open(path.join(DATA_FILE))
             .and_then(DataFile::register)
             .map_err(EngineOpenFailure::Io)?;
-        let bytes_per_access = if memory::is_scarce() {
-            BYTES_PER_ACCESS_IF_MEMORY_IS_SCARCE
-        } else {
-            BYTES_PER_ACCESS
-        };
         Ok(Box::new(SledDatabase {
             db,
             file,
@@ -188,7 +198,7 @@ impl Tree for SledTree {
         };
 
         let old_bytes = old.map_or(0, |old| old.len());
-        self.count_accesses(&key, new_bytes.max(old_bytes))
+        self.count_accesses(&key, PAGE_BYTES_MIN + new_bytes.max(old_bytes))
             .map(drop)
     }
 
@@ -196,8 +206,7 @@ impl Tree for SledTree {
         let mut batch = sled::Batch::default();
         let mut large_changes = Vec::new();
         for (key, value) in changes {
-            // A removal loads a page too, whose size is unknown.
-            let bytes = value.as_ref().map_or(self.bytes_per_access, Vec::len);
+            let bytes = PAGE_BYTES_MIN + value.as_ref().map_or(0, Vec::len);
             if bytes >= self.bytes_per_access {
                 large_changes.push((key.clone(), bytes));
             }

@@ -7,7 +7,7 @@ use crate::types::Entry;
 
 /// Approximate cache size. A small cache is enough, because entries are replicated and applied soon
 /// after they are written.
-const LOG_RECENT_BYTES: usize = 4 << 20;
+const LOG_RECENT_BYTES: usize = 1 << 20;
 
 /// Cache of the newest Raft log entries, without gaps. Clones share the cache.
 #[derive(Clone, Default)]
