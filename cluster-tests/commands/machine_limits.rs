@@ -94,6 +94,15 @@ fn listings_have_many_identities_and_very_long_cells() {
     let (cluster, server) = cluster.start_single_node();
     assert!(cluster.succeeds("kes ls --identity").len() > 16_000 * 64);
 
+    // The identities of one policy are found without describing all others.
+    cluster.succeeds(
+        "kes access grant app --keys app; kes policy info app --identities; kes key create last",
+    );
+    cluster.until_printed(r#"cat "$1"/node1/audit*"#, "/v1/key/create/last");
+    let described = r#"grep -c /v1/identity/describe/ "$1"/node1/audit*"#;
+    let count: u32 = cluster.succeeds(described).trim().parse().expect("a count");
+    assert!(count < 10, "{count}");
+
     drop(server);
     let mut section = "policy:\n  wide:\n    allow:\n".to_owned();
     for number in 0..1000 {

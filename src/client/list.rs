@@ -36,7 +36,7 @@ impl Client {
     /// Lists the names of all keys that start with `prefix`. A trailing `*` in `prefix` is a
     /// wildcard.
     pub async fn list_keys(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
-        self.list(routes::KEY_LIST, prefix, key::parse_key_list)
+        self.list(routes::KEY_LIST, prefix, "", key::parse_key_list)
             .await
     }
 
@@ -93,11 +93,21 @@ impl Client {
                 continue_at: page.continue_at,
             })
         };
-        self.list(routes::POLICY_LIST, prefix, parse).await
+        self.list(routes::POLICY_LIST, prefix, "", parse).await
     }
 
     /// Lists all identities that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
     pub async fn list_identities(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
+        self.identities(prefix, "").await
+    }
+
+    /// Lists the identities that have the `policy`. A server may list other identities too.
+    pub async fn list_identities_for(&self, policy: &str) -> Result<Vec<String>, ClientError> {
+        let query = path("?policy=", NameKind::Policy, policy)?;
+        self.identities("", &query).await
+    }
+
+    async fn identities(&self, prefix: &str, query: &str) -> Result<Vec<String>, ClientError> {
         let parse: ParsePage = |body| {
             let page = identity::parse_identity_list(body)?;
             Ok(KeyList {
@@ -105,13 +115,14 @@ impl Client {
                 continue_at: page.continue_at,
             })
         };
-        self.list(routes::IDENTITY_LIST, prefix, parse).await
+        self.list(routes::IDENTITY_LIST, prefix, query, parse).await
     }
 
     async fn list(
         &self,
         route: &str,
         prefix: &str,
+        query: &str,
         parse: ParsePage,
     ) -> Result<Vec<String>, ClientError> {
         let mut names = Vec::new();
@@ -119,7 +130,7 @@ impl Client {
         let mut tokens = ContinuationTokens::default();
 
         loop {
-            let page = self.page(route, &pattern, parse).await?;
+            let page = self.page(route, &pattern, query, parse).await?;
             let is_last = page.names.is_empty() || page.continue_at.is_empty();
             names.extend(page.names);
             if is_last {
@@ -135,12 +146,14 @@ impl Client {
         &self,
         route: &str,
         pattern: &str,
+        query: &str,
         parse: ParsePage,
     ) -> Result<KeyList, ClientError> {
         // Without a pattern, the official client omits the trailing slash and follows the redirect.
         let path = match pattern {
-            "" => route.trim_end_matches('/').to_owned(),
-            _ => path(route, NameKind::Pattern, pattern)?,
+            "" if query.is_empty() => route.trim_end_matches('/').to_owned(),
+            "" => format!("{route}{query}"),
+            _ => path(route, NameKind::Pattern, pattern)? + query,
         };
         let call = Call::new(Method::GET, path);
         let mut response = self.send(&call).await?.into_success().await?;

@@ -15,13 +15,14 @@ use keswick_wire::go_json::to_go_json;
 use keswick_wire::identity::{IdentityDescription, IdentityList, SelfDescription};
 use keswick_wire::policy::Patterns;
 use keswick_wire::policy_request::parse_assign_request;
+use keswick_wire::routes::IDENTITY_DESCRIBE;
 
 use crate::context::Api;
 use crate::handlers::policy::{
     Source, pattern, policies_for_lookup, policy_admin, policy_name, rules,
 };
 use crate::message::error::ApiError;
-use crate::message::incoming::Body;
+use crate::message::incoming::{Body, parameter};
 use crate::message::reply::Reply;
 use crate::request::audited::run_audited;
 use crate::request::routed_request::RoutedRequest;
@@ -99,12 +100,37 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     run_audited(api, request, message, delete).await
 }
 
+/// Lists the identities. With `?policy=NAME`, omits those that have another policy, as far as the
+/// caller could find that out by describing them.
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let prefix = pattern(request)?.prefix.to_owned();
     let policies = latest_policies(api).await?;
 
+    let wanted_policy = parameter(request.head.query, "policy").map(str::to_owned);
+    let caller = request.common.identity().clone();
+
     let write = move || {
-        let identities = policies.identities(&prefix).map(Identity::to_string);
+        let rules = policies
+            .assigned_policy(&caller)
+            .map(|assigned| assigned.policy);
+        let may_describe = |identity: &Identity| {
+            let path = format!("{IDENTITY_DESCRIBE}{identity}");
+            policies.is_admin(&caller) || rules.is_some_and(|rules| rules.allows(path))
+        };
+        let is_listed = |identity: &&Identity| {
+            let policy_of = || {
+                policies
+                    .assigned_policy(identity)
+                    .map(|assigned| &**assigned.name)
+            };
+            let has_policy = |wanted| policy_of() == Some(wanted);
+            wanted_policy.as_deref().is_none_or(has_policy) || !may_describe(identity)
+        };
+
+        let identities = policies
+            .identities(&prefix)
+            .filter(is_listed)
+            .map(Identity::to_string);
         Reply::json(to_go_json(&IdentityList {
             identities: identities.collect(),
             continue_at: String::new(),

@@ -72,7 +72,7 @@ pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
 
 /// Returns the identities that have the `policy`.
 pub(crate) async fn with_policy(client: &Client, policy: &str) -> Result<Vec<String>, ClientError> {
-    let names = client.list_identities(/* prefix */ "").await?;
+    let names = client.list_identities_for(policy).await?;
     select_with_policy(client, &names, policy).await
 }
 

@@ -122,7 +122,7 @@ async fn identities_if_quick(client: &Client, policy: &str) -> Option<Vec<String
     const QUESTION: &str = "which identities have the policy";
 
     let names = client
-        .list_identities(/* prefix */ "")
+        .list_identities_for(policy)
         .await
         .or_report(QUESTION)?;
     if names.len() > QUICK_IDENTITIES_MAX {
