@@ -124,3 +124,26 @@ async fn a_client_with_a_wrong_clock_is_not_said_to_lack_a_right() {
     let finding = until_finding(server, "denied", "set the clock");
     assert!(!finding.to_string().contains("grant"), "{finding}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_re_encryption_names_its_failed_destinations_until_they_are_back() {
+    let (mut cluster, _) = start().await;
+    let server = cluster.nodes[0].server();
+    let aws = AwsClient::named(server.port, "admin").await;
+    let encrypt = json!({"KeyId": "k", "Plaintext": "aGk="});
+    let encrypted = aws.send(server.port, "Encrypt", &encrypt).await.json();
+
+    for name in ["one", "two"] {
+        printed(server, &format!("key create {name}"));
+        printed(server, &format!("key rm --yes {name}"));
+        let body = json!({"CiphertextBlob": encrypted["CiphertextBlob"], "DestinationKeyId": name});
+        assert_eq!(aws.send(server.port, "ReEncrypt", &body).await.status, 400);
+        until_finding(server, "removed_key", &format!("kes key restore {name}"));
+    }
+
+    printed(server, "key restore two");
+    until_finding(server, "removed_key", "kes key restore one");
+    printed(server, "key restore one");
+    let finding = until_finding(server, "removed_key", "exists again");
+    assert_eq!(finding["severity"], "note");
+}

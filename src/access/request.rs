@@ -118,8 +118,8 @@ pub struct Request<'a> {
     pub(crate) audit_log: Option<&'a AuditLog>,
     /// Whether the request's audit record still has to be written.
     pub(crate) is_record_pending: Cell<bool>,
-    /// Whether the request body names another key than the path.
-    pub(crate) has_second_key: Cell<bool>,
+    /// Name of the key whose use has failed, if the body names that key instead of the path.
+    failed_key: OnceCell<String>,
     /// Additional fields of the audit record.
     details: RefCell<Vec<(&'static str, Detail)>>,
     /// What the request's changes have written. Empty until the first change begins.
@@ -139,7 +139,7 @@ impl<'a> Request<'a> {
             is_unknown_client: false,
             audit_log,
             is_record_pending: Cell::new(false),
-            has_second_key: Cell::new(false),
+            failed_key: OnceCell::new(),
             details: RefCell::default(),
             effects: OnceCell::new(),
         }
@@ -158,6 +158,16 @@ impl<'a> Request<'a> {
     /// Returns the key name in the request's path, or `None` if the path names no key.
     pub fn key_name(&self) -> Option<&str> {
         self.info.path.get(self.info.key_at?..)
+    }
+
+    /// Records that the request fails because of the key `name`, which its body names.
+    pub fn set_failed_key(&self, name: &str) {
+        self.failed_key.get_or_init(|| name.to_owned());
+    }
+
+    /// Returns the name that [`Self::set_failed_key`] has recorded, if any.
+    pub fn failed_key(&self) -> Option<&str> {
+        self.failed_key.get().map(String::as_str)
     }
 
     /// Describes a problem of this request's client, such as a denial, for the error log.

@@ -27,9 +27,6 @@ impl Guard {
         operation: &str,
         key: &str,
     ) -> Result<(), Refusal> {
-        if request.key_name() != Some(key) {
-            request.has_second_key.set(true);
-        }
         if request.audit_log.is_some() {
             request.add_detail("other_key", Detail::text(key));
         }

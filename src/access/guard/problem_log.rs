@@ -27,20 +27,9 @@ impl Guard {
         part: KeyPart,
         cause: &str,
     ) {
-        // If the request body names a second key, it is not known which of the two keys has the
-        // problem. The message says so, and the first key is not reported as wholly unusable.
-        let cause = if request.has_second_key.get() {
-            &format!("{cause} (or this applies to the second key of the request)")
-        } else {
-            cause
-        };
-
         let problem = ClientProblem {
-            key: request.key_name(),
-            part: match part {
-                KeyPart::Whole if request.has_second_key.get() => KeyPart::Unknown,
-                part => part,
-            },
+            key: request.failed_key().or(request.key_name()),
+            part,
             topic: cause,
             ..request.problem(kind, cause, /* has_rights */ true)
         };

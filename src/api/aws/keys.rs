@@ -288,9 +288,13 @@ async fn re_encrypt(
     };
     let client = request.common.identity();
     let destination_name =
-        &*aliases::resolve_for(api, client, AwsOperation::Encrypt, destination_id).await?;
+        &*aliases::resolve_for(api, client, AwsOperation::Encrypt, destination_id)
+            .await
+            .inspect_err(|_| request.common.set_failed_key(destination_id))?;
+    let blame_destination = |_: &KeyError| request.common.set_failed_key(destination_name);
     let destination = KeyName::parse(destination_name)
-        .ok_or_else(|| KeyError::InvalidName(destination_name.to_owned()))?;
+        .ok_or_else(|| KeyError::InvalidName(destination_name.to_owned()))
+        .inspect_err(blame_destination)?;
 
     let encrypt_permission = permission
         .authorize_additional::<Encrypt>(api.guard(), destination)
@@ -310,7 +314,11 @@ async fn re_encrypt(
         plaintext,
         context: kes_context(body.destination_encryption_context.as_ref()),
     };
-    let encrypted = api.keys().use_key(encrypt_permission, encrypt).await?;
+    let encrypted = api
+        .keys()
+        .use_key(encrypt_permission, encrypt)
+        .await
+        .inspect_err(blame_destination)?;
 
     Ok(key_result_reply(&AwsCryptoResponse {
         ciphertext: Some(&blob::new(destination.as_str(), &encrypted.ciphertext)),

@@ -55,6 +55,7 @@ pub(crate) fn explain(api: &Api, request: &Request<'_>, error: &ApiError) -> Opt
     let name = USES
         .iter()
         .find_map(|operation| path.strip_prefix(operation.path()))?;
+    let name = request.failed_key().unwrap_or(name);
 
     if let ApiError::Key(error) = error
         && KeyName::parse(name).is_some()
@@ -201,6 +202,7 @@ pub(crate) fn report_unrouted(api: &Api, peer: &Peer, kind: ClientProblemKind, m
 /// Updates the `summaries` whose keys or versions have appeared since the failed requests.
 pub(crate) fn update_summaries(api: &Api, summaries: &mut Vec<ClientProblemSummary>) {
     summaries.retain_mut(|summary| {
+        drop_usable_keys(api, summary);
         update_removed_key(api, summary);
         update_disabled_key(api, summary);
         update_version(api, summary);
@@ -210,6 +212,33 @@ pub(crate) fn update_summaries(api: &Api, summaries: &mut Vec<ClientProblemSumma
             true
         }
     });
+}
+
+/// Drops the keys that are usable again from a `summary` of several removed or disabled keys. If
+/// all are usable, one stays, so that the summary is marked as resolved like that of a single key.
+fn drop_usable_keys(api: &Api, summary: &mut ClientProblemSummary) {
+    use ClientProblemKind::{DisabledKey, RemovedKey};
+
+    let (Some(cluster), Some(latest)) = (&api.cluster, summary.whole_key.clone()) else {
+        return;
+    };
+    let kind = summary.kind;
+    let is_usable = |name: &str| match kind {
+        RemovedKey => cluster.has_key(name) && cluster.latest_removal(name).is_none(),
+        DisabledKey => cluster.has_enabled_key(name),
+        _ => false,
+    };
+    summary.keys.retain(|name| !is_usable(name));
+
+    // The message is about the key of the latest failure. If that key is usable, name another one.
+    match summary.keys.first() {
+        None => _ = summary.keys.insert(latest),
+        Some(name) if is_usable(&latest) => {
+            summary.message = explain_unusable_key(api, name).1;
+            summary.whole_key = Some(name.clone());
+        }
+        Some(_) => {}
+    }
 }
 
 /// Drops the keys that exist now from `summary`. They were no real problem, because MinIO tries to
