@@ -3,12 +3,11 @@
 use std::fmt::Write as _;
 use std::fs;
 
-use keswick_base::os::device::share_space;
-
 use super::backup;
 use super::new_cluster::{DIRECTORY, NewCluster};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
-use crate::harness::server::TestDirectory;
+
+const CHECK: &str = r#"kes server --check --config "$1/node1/config.yml""#;
 
 /// Writes the files of one node, whose data directory and audit log are on a new tmpfs with `options`.
 fn node_on_tmpfs(options: &str) -> (NewCluster, Mount) {
@@ -54,6 +53,11 @@ fn a_lack_of_inodes_is_reported_while_the_node_runs_and_at_its_start() {
 
     drop(server);
     cluster.succeeds(fill);
+    assert!(
+        cluster
+            .output(CHECK)
+            .contains("disk/data' is on a disk with almost no free inodes")
+    );
     let start = r#"timeout 2 kes server --config "$1/node1/config.yml""#;
     cluster.until_printed(
         start,
@@ -64,21 +68,24 @@ fn a_lack_of_inodes_is_reported_while_the_node_runs_and_at_its_start() {
 /// An overlay has a device of its own, like a subvolume of btrfs.
 #[test]
 #[ignore = "needs a mount namespace"]
-fn two_devices_can_share_their_free_space() {
+fn a_folder_on_another_device_can_share_the_space_of_the_data_directory() {
     if rerun_in_namespace() {
         return;
     }
-    let run = TestDirectory::new();
-    let [disk, other_disk, overlay] = ["disk", "other", "overlay"].map(|name| run.path(name));
-    for folder in [&disk, &other_disk, &overlay] {
-        fs::create_dir(folder).expect("created");
-    }
-    let _disks = [&disk, &other_disk].map(|folder| Mount::tmpfs(folder, "size=64m"));
-    let _overlay = Mount::overlay(&disk, &overlay);
-    fs::write(disk.join("database"), vec![1; 1 << 20]).expect("written");
+    let (cluster, _volume) = node_on_tmpfs("size=150m");
+    cluster.succeeds(
+        r#"mkdir snapshots; fallocate -l 1M disk/filler
+        sed -i "s|^cluster:|&\n  snapshots:\n    directory: $PWD/snapshots|" "$1/node1/config.yml""#,
+    );
+    let snapshots = cluster.run.path("snapshots");
+    let needs_space_for_data = || cluster.output(CHECK).contains("should have 160 MiB");
 
-    assert!(share_space(&disk, &overlay.join("new/audit.log")));
-    assert!(!share_space(&disk, &other_disk));
+    let other_disk = Mount::tmpfs(&snapshots, "size=150m");
+    assert!(!needs_space_for_data());
+    drop(other_disk);
+
+    let _overlay = Mount::overlay(&cluster.run.path("disk"), &snapshots);
+    assert!(needs_space_for_data());
 }
 
 #[test]

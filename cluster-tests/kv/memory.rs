@@ -149,3 +149,17 @@ async fn a_migration_copies_all_keys_but_a_new_key_is_refused_before_its_first_w
     assert_kes(node, "key create new", 1, &["the cluster is full"]);
     assert!(directory.join("old").exists() && !directory.join("new").exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_says_that_a_full_cluster_refuses_a_new_grant() {
+    let mut cluster = start(1, |_| ()).await;
+    let node = &mut cluster.nodes[0];
+    node.kes_ok("access grant app --keys app --force");
+    node.stop();
+    limit_memory(node, 1 << 20);
+    node.start();
+    cluster.until_all_ready().await;
+
+    let warning = "a new grant fails as long as the cluster is full";
+    assert_kes(&cluster.nodes[0], "access revoke app", 0, &[warning]);
+}

@@ -174,6 +174,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs an idle machine"]
     fn timed_a_large_policy_takes_linear_time() {
         let rules = (0..20_000).map(|number| format!("/v1/key/decrypt/{number}"));
         let policy = Policy::new(rules, []);

@@ -17,6 +17,9 @@ pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
 /// operator acts, for example because a storage limit was reached.
 pub const KV_FAILURE_PREFIX: &str = "a KV request has failed: ";
 
+/// Start of the error (507) and of the status of a cluster whose members have no memory for more.
+pub const CLUSTER_FULL: &str = "the cluster is full";
+
 /// Part of the error message (409) when a policy can't be deleted because it is still assigned.
 pub const POLICY_IN_USE: &str = "is in use by";
 

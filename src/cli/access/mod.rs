@@ -24,6 +24,7 @@ mod users;
 mod variable_files;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use keswick_base::name::is_valid_name;
 use keswick_base::os::system;
@@ -31,8 +32,10 @@ use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::api_key_file::read_api_key;
 use keswick_wire::error::POLICY_NOT_FOUND;
+use keswick_wire::message_texts::CLUSTER_FULL;
 use keswick_wire::policy::PolicyResponse;
 use serde_json::json;
+use tokio::time::timeout;
 
 use self::args::{AccessCommand, RevokeArgs};
 use self::credentials::API_KEY_FILE;
@@ -118,6 +121,18 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
         "to give the same access back, grant it with: {}",
         options.join(" ")
     ));
+}
+
+/// Warns if the cluster would refuse to create a deleted policy again.
+async fn warn_if_cluster_is_full(client: &Client) {
+    // Ignore the errors: the check of the members has reported them.
+    let Ok(Ok(status)) = timeout(Duration::from_secs(1), client.cluster_status()).await else {
+        return;
+    };
+    if status.problem.starts_with(CLUSTER_FULL) {
+        let warning = format!("a new grant fails as long as {}", status.problem);
+        print_labeled_error("WARNING:", &warning);
+    }
 }
 
 /// Warns if the API key in `file` has access without the deleted policy `name`.
@@ -219,6 +234,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
 
     if let Some(policy) = policy.or_report("which rules the policy had").flatten() {
         note_how_to_grant_again(&policy);
+        warn_if_cluster_is_full(&client).await;
     }
 
     let key_file = usual_directory(name).join(API_KEY_FILE);

@@ -7,6 +7,7 @@ use keswick_base::memory::needed_bytes;
 use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_state_machine::State;
+use keswick_wire::message_texts::CLUSTER_FULL;
 
 use crate::error::unavailable;
 use crate::keys::create::is_aws_secret_record;
@@ -19,9 +20,9 @@ pub(crate) fn memory_shortage(replica: &impl Replica) -> Option<String> {
 
     (needed > limit.bytes).then(|| {
         format!(
-            "the cluster is full: a node needs {} MiB of memory for a start or a snapshot, and \
+            "{CLUSTER_FULL}: a node needs {} MiB of memory for a start or a snapshot, and \
              '{}' may use {} MiB; give the nodes more memory, or keep a snapshot, and purge \
-             removed keys and secrets, or revoke unused access",
+             removed keys and secrets",
             needed.div_ceil(1 << 20),
             limit.member,
             limit.bytes >> 20

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use keswick_api::ingress::certificate_expiry;
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
-use keswick_base::os::os_error;
+use keswick_base::os::{os_error, system};
 use keswick_cluster::SnapshotDestination;
 use keswick_config::{self as config, Config, KeystoreConfig, MigrateConfig};
 use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
@@ -17,7 +17,7 @@ use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_keystore::migration::{check_pair, check_usable};
 use keswick_keystore::{Extension, KeyStore, StoreError};
 use keswick_storage::{DataDir, DirError};
-use keswick_wire::diagnosis::FolderFacts;
+use keswick_wire::diagnosis::{FolderFacts, NO_INODES};
 
 use crate::audit_log::LogReadiness;
 use crate::cluster::PreparedCluster;
@@ -182,6 +182,13 @@ async fn check_cluster(
 
     check_data_directory(&data_directory)
         .map_err(|error| NodeError::ClusterComponent(error.into()))?;
+    if system::disk_space(&data_directory).is_ok_and(|disk| disk.lacks_inodes) {
+        let warning = format!(
+            "'{}' {NO_INODES}, and a start waits for some",
+            data_directory.display()
+        );
+        findings.warnings.push(warning);
+    }
     findings.unchecked.push(format!(
         "the database in '{}', which only a running server opens",
         data_directory.display()

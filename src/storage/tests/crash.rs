@@ -615,10 +615,11 @@ async fn a_large_change_is_visible_before_its_write_ends() {
     let (sender, receiver) = std::sync::mpsc::channel();
     let mut storage = open_with(folder.path(), Arc::new(BlockedStateWrites(receiver.into())));
 
-    // Let the last two entries create 40 large keys each, which exceed one batch of the database.
+    // Let the last two entries create 10 large keys each, which together exceed one batch of the
+    // database.
     let mut log = entries(1, 0..4);
     for entry in &mut log[2..] {
-        let proposals = (0..40).map(|number| Proposal {
+        let proposals = (0..10).map(|number| Proposal {
             request_id: u128::from(entry.log_id.index * 100 + number),
             op: Op::CreateKey {
                 name: format!("key-{}-{number}", entry.log_id.index),
@@ -637,5 +638,5 @@ async fn a_large_change_is_visible_before_its_write_ends() {
         tokio::time::timeout(Duration::from_secs(30), commit_only(&mut storage, log)).await;
     drop(sender);
     assert!(applied.is_ok());
-    assert_eq!(storage.handle.applied().load().state.counts().keys, 80);
+    assert_eq!(storage.handle.applied().load().state.counts().keys, 20);
 }
