@@ -8,7 +8,7 @@
 #
 # scripts/release.sh makes the image of a release without Docker, with the settings of the last stage.
 
-FROM rust:1.95-slim-trixie AS build
+FROM rust:1.100-slim-trixie AS build
 WORKDIR /build
 COPY Cargo.toml Cargo.lock ./
 COPY .cargo/config.toml .cargo/

@@ -7,9 +7,6 @@
 # Needs rustup, Go, Python with `venv`, and Debian or Ubuntu, because apt downloads the image's C library. All other
 # tools are downloaded in pinned versions. ARCHS=amd64 builds for a single architecture, which must be this machine's.
 # MAINTAINER='NAME <ADDRESS>' sets the maintainer of the packages (default: the author of the commit).
-#
-# If rustup can't download the standard libraries, micromamba installs another compiler. Such a build is only for tests:
-# it has the file NOT-FOR-PUBLICATION, and the scripts that sign and publish refuse it.
 set -euo pipefail
 dist=${1:+$(realpath -m "$1")}
 # Resolve symbolic links, so that $PWD matches the paths that the compilers see.
@@ -151,5 +148,4 @@ scripts/packages/image.py "$dist/keswick-$version-image.tar" "$SOURCE_DATE_EPOCH
     "docker.io/library/keswick:$version" "${images[@]}"
 
 step "checksums"
-[ -z "$lacks_rustup" ] || echo "This build is only for tests: it was not made with rustup's compiler." >"$dist/$test_build_marker"
 checksums "$dist" | tee "$dist/SHA256SUMS"

@@ -19,7 +19,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - run: sudo apt-get update && sudo apt-get install -y minisign skopeo
       - run: gh release download "$GITHUB_REF_NAME" --dir target/dist

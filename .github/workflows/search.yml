@@ -24,7 +24,7 @@ jobs:
       KES_TEST_OWN_DOCKER: "1"
       # Their sandbox needs cgroup v1, which these runners lack.
       KES_TEST_MAY_LEAVE_OUT: kubernetes,one-machine
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v5
         with:
@@ -33,7 +33,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: mamba-org/setup-micromamba@v2
         with:

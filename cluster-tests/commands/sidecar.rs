@@ -71,7 +71,7 @@ fn metrics(client: &ClientSettings) -> String {
 fn common_status(clients: &[ClientSettings; 2], request: &Request) -> u16 {
     let [direct, forwarded] = clients.each_ref().map(|client| {
         let (status, text) = send(client, request);
-        (status, Some(text).filter(|_| status >= 400))
+        (status, (status >= 400).then_some(text))
     });
     assert_eq!(direct, forwarded, "{}", request.path);
     direct.0

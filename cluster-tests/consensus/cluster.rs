@@ -534,10 +534,10 @@ async fn the_root_key_of_three_nodes_is_rotated() {
     for node in &mut cluster.nodes {
         load_root_keys(node, &new);
     }
-    for index in 0..3 {
-        cluster.nodes[index].kill();
-        cluster.nodes[index].start();
-        cluster.nodes[index].until_ready().await;
+    for node in &mut cluster.nodes {
+        node.kill();
+        node.start();
+        node.until_ready().await;
     }
 
     // The nodes take turns removing records that are encrypted with the old root key from their disks.

@@ -98,9 +98,9 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
     );
 
     let mut former = Vec::new();
-    for index in 0..2 {
-        cluster.nodes[index].kill();
-        former.push(DiskCopy::of(&cluster.nodes[index].run.path("data")));
+    for node in &mut cluster.nodes[..2] {
+        node.kill();
+        former.push(DiskCopy::of(&node.run.path("data")));
     }
 
     // Without flags, the command only inspects the data and can be repeated.
@@ -144,11 +144,11 @@ async fn the_last_node_is_recovered_and_former_members_are_excluded() {
         former.restore_over(&data);
     }
 
-    for index in 0..2 {
-        cluster.nodes[index].start();
+    for node in &mut cluster.nodes[..2] {
+        node.start();
     }
-    for index in 0..2 {
-        until_excluded(&mut cluster.nodes[index]).await;
+    for node in &mut cluster.nodes[..2] {
+        until_excluded(node).await;
     }
 
     for (index, new) in new.iter().enumerate() {
@@ -452,8 +452,8 @@ async fn two_recovered_nodes_create_no_keys_until_one_is_stopped() {
     let before = values(&cluster.nodes[1], &keys).await;
     assert_eq!(values(&cluster.nodes[0], &keys).await, before);
     Node::kill_together(&mut cluster.nodes);
-    for index in 0..2 {
-        report(&recover(&cluster.nodes[index], &["--alone"]));
+    for node in &cluster.nodes[..2] {
+        report(&recover(node, &["--alone"]));
     }
     let later = names("later", 2);
     cluster.nodes[1].start();

@@ -363,10 +363,10 @@ async fn timed_an_edge_server_keeps_serving_when_a_central_node_dies() {
     let edge = Server::with_config(&run, "edge.yml", &config);
     send_expecting_success(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
     let generate = Request::new("PUT", "/v1/key/generate/key").body("{}");
-    for victim in 0..3 {
+    for (victim, node) in cluster.nodes.iter_mut().enumerate() {
         let witness =
             BackgroundClient::start(ClientSettings::named(edge.port, "admin"), generate.clone());
-        cluster.nodes[victim].kill();
+        node.kill();
         let began = Instant::now();
         let name = format!("/v1/key/create/without-{victim}");
 
@@ -385,7 +385,7 @@ async fn timed_an_edge_server_keeps_serving_when_a_central_node_dies() {
         witness
             .assert_served("generate", Duration::from_secs(6))
             .await;
-        cluster.nodes[victim].start();
-        cluster.nodes[victim].until_ready().await;
+        node.start();
+        node.until_ready().await;
     }
 }

@@ -4,8 +4,6 @@
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
 # shellcheck disable=SC2034 # used by the scripts that source this file
 macos_name=keswick-$version-darwin-arm64 windows_name=keswick-$version-windows-amd64
-# The file that marks a build which is only for tests. The checksums include it, so its removal is noticed too.
-test_build_marker=NOT-FOR-PUBLICATION
 
 step() { printf '\n== %s (after %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
 fail() { echo "$*" >&2; exit 1; }
@@ -70,15 +68,9 @@ checksums() { # FOLDER
     (cd "$1" && printf '%s\0' * | grep -zvxE 'SHA256SUMS(\.minisig)?' | LC_ALL=C sort -z | xargs -0 sha256sum --)
 }
 
-refuse_test_build() { # FOLDER
-    ! grep -qF "$test_build_marker" "$1/SHA256SUMS" ||
-        fail "$1 has a build that is only for tests: run scripts/release.sh on a machine where 'rustup target add' works"
-}
-
 # Fails unless FOLDER has exactly the files that were signed for this version with the key of MINISIGN_PUBLIC_KEY.
 verify_release() { # FOLDER
     local comment
-    refuse_test_build "$1"
     comment=$(minisign -V -Q -P "$MINISIGN_PUBLIC_KEY" -m "$1/SHA256SUMS") ||
         fail "$1/SHA256SUMS has no valid signature for MINISIGN_PUBLIC_KEY"
     [ "$comment" = "Keswick $version" ] || fail "the signature is for '$comment', but this checkout is Keswick $version"

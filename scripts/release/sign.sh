@@ -10,7 +10,6 @@ cd "$(dirname "$0")/../.."
 
 require_variables MINISIGN_SECRET_KEY MINISIGN_PUBLIC_KEY
 [ -f "$dist/keswick-$version-image.tar" ] || fail "$dist has no release of version $version: run scripts/release.sh"
-refuse_test_build "$dist"
 [ -f "$dist/$macos_name.tar.gz" ] || fail "$dist lacks $macos_name.tar.gz: run scripts/release/macos.sh on a Mac"
 [ -f "$dist/$windows_name.zip" ] || fail "$dist lacks $windows_name.zip: run scripts/release/windows.sh"
 

@@ -10,7 +10,6 @@ cd -P "$(dirname "$0")/../.."
 
 require_commit
 install_targets "$windows_triple"
-[ -z "$lacks_rustup" ] || fail "a released program needs rustup's standard library"
 unset KES_COMMIT CFLAGS RUSTFLAGS "${!AWS_LC_@}" "${!RUSTC_@}"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 CARGO_TARGET_DIR=$target CARGO_PROFILE_RELEASE_STRIP=symbols build_for_windows --release

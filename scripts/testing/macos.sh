@@ -4,20 +4,18 @@
 # Runs Clippy for aarch64-apple-darwin. With --link, it also links the program against stand-ins for Apple's SDK, which
 # finds calls to functions that macOS lacks. That program must never be shipped, so the script deletes it.
 #
-# Needs micromamba and Python with `venv`. All other tools are installed in the target folder.
+# Needs rustup and Python with `venv`. All other tools are installed in the target folder.
 set -euo pipefail
 [[ $* =~ ^(--link)?$ ]] || { echo "usage: $0 [--link]" >&2; exit 2; }
 cd "$(dirname "$0")/../.."
-. scripts/testing/conda.sh
 . scripts/release/cross.sh
 
-# The compiler and the standard library must have the same version.
-rust=1.96.0 triple=aarch64-apple-darwin
-compiler=$(conda_install rust-macos "rust=$rust" "rust-std-$triple=$rust")
+triple=aarch64-apple-darwin
+install_targets "$triple"
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}/macos")
 tools=$CARGO_TARGET_DIR/tools sdk=$CARGO_TARGET_DIR/stand-ins
 install_zig "$tools"
-export CARGO_TARGET_DIR PATH=$compiler:$PATH CPATH=$sdk/include
+export CARGO_TARGET_DIR CPATH=$sdk/include
 
 # mimalloc includes two headers that Zig lacks.
 mkdir -p "$sdk/include/CommonCrypto" "$sdk/lib"

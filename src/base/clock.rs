@@ -65,7 +65,10 @@ impl Timestamp {
     }
 
     fn to_rfc3339_in(self, zone: &TimeZone) -> String {
-        let Some(zoned) = self.to_jiff().map(|time| time.to_zoned(zone.clone())) else {
+        let Some(zoned) = self
+            .to_jiff()
+            .map(|time| time.to_zoned_datetime(zone.clone()))
+        else {
             return "0001-01-01T00:00:00Z".to_owned();
         };
 
@@ -87,7 +90,10 @@ impl Timestamp {
     /// Formats the time for log lines: RFC 3339 in this host's time zone with milliseconds, such as
     /// `2026-11-22T01:07:05.984Z`.
     pub fn to_log_text(self) -> String {
-        let Some(zoned) = self.to_jiff().map(|time| time.to_zoned(TimeZone::system())) else {
+        let Some(zoned) = self
+            .to_jiff()
+            .map(|time| time.to_zoned_datetime(TimeZone::system()))
+        else {
             return "0001-01-01T00:00:00.000Z".to_owned();
         };
 

@@ -1,7 +1,6 @@
 //! Repeats a check until it succeeds, for commands that wait for servers.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use keswick_base::text::duration::display_seconds;
@@ -98,7 +97,7 @@ pub(crate) async fn wait_until<T>(
 }
 
 /// Prints `progress_text` every [`REPORT_INTERVAL`] if it has changed. Never completes.
-async fn report_changes(activity: &str, progress_text: &RefCell<String>) -> Infallible {
+async fn report_changes(activity: &str, progress_text: &RefCell<String>) -> ! {
     let mut last_reported = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;

@@ -107,7 +107,7 @@ impl Hedging {
     /// Applies `change` to the credit. Returns `false` if `change` has returned `None`.
     fn change_credit(&self, change: impl Fn(usize) -> Option<usize>) -> bool {
         self.credit
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, change)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, change)
             .is_ok()
     }
 

@@ -26,7 +26,6 @@ mod reload;
 mod snapshots;
 mod takeover;
 
-use std::convert::Infallible;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,6 +35,7 @@ use actix::Addr;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::actor::AuthzActor;
 use keswick_base::clock::Timestamp;
+use keswick_base::memory;
 use keswick_base::os::system;
 use keswick_base::secret::Key256;
 use keswick_base::tasks::exit::ActorExitGuard;
@@ -94,7 +94,7 @@ fn root_key_error(error: SealError) -> NodeError {
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let _notice = SlowStepNotice::for_data_directory(&path);
     let open_task = task::spawn_blocking(move || {
-        crate::allocator::adjust_to_memory_limit();
+        adjust_allocator();
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks))
             .map_err(|error| to_node_error(error, &path))?;
         super::startup::former_directory::warn_if_present(&path);
@@ -105,6 +105,16 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     open_task
         .await
         .map_err(|error| NodeError::ClusterComponent(error.into()))?
+}
+
+/// Makes the allocator unmap freed memory at once, if memory is scarce.
+///
+/// Otherwise it keeps freed memory for a second, or for ever if the memory is locked. That can be
+/// more than a small node has in use.
+fn adjust_allocator() {
+    if memory::is_scarce() {
+        mimalloc::option_set_enabled(mimalloc::sys::mi_option_disallow_arena_alloc, true);
+    }
 }
 
 /// Converts the failure to open the data directory at `path`. Blocks.
@@ -124,7 +134,12 @@ async fn wait_for_storage(
     path: &Path,
     start_status: &KeyShareCollector,
 ) -> Result<(Storage, Duration), NodeError> {
-    let on_wait = |_: &NodeError| start_status.record_wait_for("disk space");
+    let on_wait = |error: &NodeError| {
+        start_status.record_wait_for(match error {
+            NodeError::NoInodes(_) => "free inodes on its disk",
+            _ => "disk space",
+        });
+    };
     retry_while_unavailable(async || open_storage(path.to_owned()).await, on_wait).await
 }
 
@@ -134,7 +149,7 @@ async fn unseal(
     configured_keys: &ConfiguredRootKeys,
     state: &State,
     share_collector: &KeyShareCollector,
-    fetch_from_members: impl Future<Output = Infallible>,
+    fetch_from_members: impl Future<Output = !>,
 ) -> Result<Arc<RecordSealer>, NodeError> {
     let used_ids: Vec<_> = state
         .roots()

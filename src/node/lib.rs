@@ -5,7 +5,6 @@
 //! files of a stopped node.
 
 mod actor_reply;
-mod allocator;
 mod audit_log;
 mod audited_run;
 mod cluster;

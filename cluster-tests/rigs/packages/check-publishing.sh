@@ -37,14 +37,6 @@ MINISIGN_SECRET_KEY=$(cat "$work/key") MINISIGN_PUBLIC_KEY=$(tail -1 "$work/key.
 export MINISIGN_SECRET_KEY MINISIGN_PUBLIC_KEY
 sign() { scripts/release/sign.sh "$dist"; }
 rejects "on a Mac" scripts/release/macos.sh "$dist"
-mark_as_test_build() { touch "$dist/$test_build_marker" && checksums "$dist" >"$dist/SHA256SUMS"; }
-# The key and the registry of this check are thrown away, so it may publish a test build.
-remove_mark() { rm -f "$dist/$test_build_marker" && sed -i "/$test_build_marker/d" "$dist/SHA256SUMS"; }
-mark_as_test_build
-rejects "only for tests" sign
-rm "$dist/$test_build_marker"
-rejects "only for tests" sign
-remove_mark
 rejects "lacks $macos_name" sign
 echo placeholder >"$dist/$macos_name.tar.gz"
 rejects "lacks $windows_name" sign
@@ -102,10 +94,6 @@ rejects "differ from those that were signed" publish
 cp "$built/$archive" "$dist"
 minisign -S -s "$work/key" -t "Keswick 0.0.0" -m "$dist/SHA256SUMS" <<<"$MINISIGN_PASSWORD"
 rejects "the signature is for 'Keswick 0.0.0'" publish
-mark_as_test_build
-minisign -S -s "$work/key" -t "Keswick $version" -m "$dist/SHA256SUMS" <<<"$MINISIGN_PASSWORD"
-rejects "only for tests" publish
-remove_mark
 [ ! -e "$work/registry/docker" ] || fail "the registry is not empty"
 
 step "the published image, chart and formula"

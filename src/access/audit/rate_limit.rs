@@ -46,7 +46,7 @@ impl RecordRateLimiter {
         };
 
         self.refilled_at
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_permit)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take_permit)
             .is_ok()
     }
 }

@@ -8,7 +8,6 @@ mod connection;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -63,9 +62,9 @@ pub(super) struct Syslog {
     queue: Option<Sender<Vec<u8>>>,
     /// Dropping this sender signals shutdown immediately. Closing `queue` isn't enough, because the
     /// sender thread notices that only after draining it.
-    stop_sender: Option<Sender<Infallible>>,
+    stop_sender: Option<Sender<!>>,
     /// Channel that disconnects when the sender thread has exited.
-    thread_exit: Receiver<Infallible>,
+    thread_exit: Receiver<!>,
     queued_bytes: Arc<AtomicUsize>,
     metrics: Arc<AuditMetrics>,
 }
@@ -180,9 +179,9 @@ fn header_field(text: &str) -> String {
 struct SyslogSender {
     batches: Receiver<Vec<u8>>,
     /// Channel that disconnects when the audit log is closed.
-    stop: Receiver<Infallible>,
+    stop: Receiver<!>,
     /// Never used to send. It is dropped when the thread exits, which `Syslog::drop` waits for.
-    _exit_sender: Sender<Infallible>,
+    _exit_sender: Sender<!>,
     queued_bytes: Arc<AtomicUsize>,
     metrics: Arc<AuditMetrics>,
     /// The syslog header fields that follow the timestamp: host name, application, process ID,

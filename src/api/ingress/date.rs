@@ -26,7 +26,7 @@ pub(super) fn header_value() -> HeaderValue {
 }
 
 fn format_now() -> HeaderValue {
-    let now = Timestamp::now().to_zoned(TimeZone::UTC);
+    let now = Timestamp::now().to_zoned_datetime(TimeZone::UTC);
     let text = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
     HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static(""))
 }

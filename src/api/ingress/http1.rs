@@ -2,7 +2,6 @@
 //!
 //! An *unknown client* is one whose identity appears in neither a policy nor the configuration.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -253,7 +252,7 @@ fn to_response(
         ReplyBody::Bytes(bytes) => {
             let length = bytes.len();
             let parts = (0..length).step_by(RESPONSE_PART_BYTES).map(move |start| {
-                Ok::<_, Infallible>(bytes.slice(start..length.min(start + RESPONSE_PART_BYTES)))
+                Ok::<_, !>(bytes.slice(start..length.min(start + RESPONSE_PART_BYTES)))
             });
             response.body(SizedStream::new(length as u64, stream::iter(parts)))
         }

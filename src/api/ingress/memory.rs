@@ -163,7 +163,7 @@ impl MemoryBudget {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit);
         self.0
             .reserved
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .is_ok()
     }
 }

@@ -1,7 +1,6 @@
 //! Reloads the configuration of a running server after SIGHUP or a request to `/v1/reload`, one
 //! reload at a time.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::path::Path;
 
@@ -69,11 +68,11 @@ impl ReloadTriggers {
         config: Option<&Path>,
         banner: &mut Banner,
         consoles: &OutputStreams,
-    ) -> Infallible {
+    ) -> ! {
         const SIGNAL: &str = "SIGHUP signal";
 
         let (Some((mut hangup, mut requests)), Some(path)) = (self.sources, config) else {
-            return pending().await;
+            pending::<!>().await
         };
         if self.has_postponed_signal {
             reload(node, path, SIGNAL, &[], banner, consoles).await;

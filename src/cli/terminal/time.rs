@@ -69,7 +69,7 @@ fn as_sent(rfc3339: &str) -> String {
 fn format_in_zone(rfc3339: &str, zone: TimeZone) -> String {
     match rfc3339.parse::<Timestamp>() {
         Ok(time) => time
-            .to_zoned(zone)
+            .to_zoned_datetime(zone)
             .strftime("%Y-%m-%d %H:%M:%S")
             .to_string(),
         Err(_) => as_sent(rfc3339),

@@ -8,7 +8,6 @@
 //! A *join secret* lets nodes authenticate each other without a root key. Each one yields the
 //! *seed* from which a certificate authority for the connections between nodes is derived.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -114,13 +113,13 @@ pub(super) async fn fetch_root_keys_from_members(
     share_collector: &KeyShareCollector,
     listener: &TcpListener,
     listen_address: SocketAddr,
-) -> Infallible {
+) -> ! {
     let join_secret_seeds = join_secrets.seeds_without_root_key();
     if join_secret_seeds.is_empty() {
-        return pending().await;
+        pending::<!>().await;
     }
     let Some(key_file) = node_key::read(path) else {
-        return pending().await;
+        pending::<!>().await
     };
 
     let setup = async {

@@ -11,7 +11,6 @@
 //! that public key.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -149,7 +148,7 @@ pub(crate) async fn request_root_keys(
     peers: &SealedNodePeerClient,
     collector: &KeyShareCollector,
     listener: TcpListener,
-) -> Infallible {
+) -> ! {
     let transport_keys: Vec<_> = key_file
         .root_keys
         .iter()
@@ -200,7 +199,7 @@ async fn poll_members_for_root_keys(
     node: NodeId,
     peers: &SealedNodePeerClient,
     collector: &KeyShareCollector,
-) -> Infallible {
+) -> ! {
     let mut pause = UNSEAL_PAUSE_MIN;
     loop {
         let mut received = Vec::new();

@@ -6,7 +6,6 @@
 //! The root key encrypts the stored records. It may be split into *key shares*, which their holders
 //! enter on a node. A node is *sealed* while it lacks the root key, and runs no Raft in that time.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -202,7 +201,7 @@ impl SealedNodePeerClient {
         &self,
         listener: TcpListener,
         shares: KeyShareRequestHandler,
-    ) -> Infallible {
+    ) -> ! {
         let server = SealedServer {
             tls: self.tls.clone(),
             storage: self.storage.clone(),

@@ -5,7 +5,6 @@
 //! slots for nodes, block their handshakes, or flood the log.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -125,7 +124,7 @@ impl Acceptor {
     }
 
     /// Converts the acceptor into the endless stream of connections that tonic expects.
-    pub(super) fn into_stream(self) -> impl Stream<Item = Result<NodeStream, Infallible>> {
+    pub(super) fn into_stream(self) -> impl Stream<Item = Result<NodeStream, !>> {
         futures_util::stream::unfold(self, |mut acceptor| async move {
             let stream = acceptor.next().await;
             Some((Ok(stream), acceptor))

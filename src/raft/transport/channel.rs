@@ -2,7 +2,6 @@
 //! HTTP/2 (`dial::tcp` and `serve::tcp`). The simulation passes the same requests and responses
 //! through a queue.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Status>;
 
 /// The gRPC services of a node. Each request must have the authenticated [`Peer`] among its
 /// extensions.
-pub type Services = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+pub type Services = BoxCloneSyncService<Request<Body>, Response<Body>, !>;
 
 /// Opens connections to other nodes.
 pub trait Connector: Send + Sync + 'static {

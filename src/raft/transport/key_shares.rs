@@ -4,7 +4,6 @@
 //! until it has obtained its root key. A running node serves the shares through [`NodeServer`], and
 //! a sealed node through [`SealedServer`].
 
-use std::convert::Infallible;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -88,7 +87,7 @@ impl KeyShareService for SealedServer {
 
 impl SealedServer {
     /// Serves `listener`. Dropping the future closes all connections.
-    pub(crate) async fn serve(self, listener: TcpListener) -> Infallible {
+    pub(crate) async fn serve(self, listener: TcpListener) -> ! {
         // The close signal is never sent. Its sender is only kept, and dropped with this future.
         let (_close_sender, close_signal) = watch::channel(false);
         let incoming = Acceptor::new(listener, self.tls.clone(), close_signal).into_stream();
@@ -115,10 +114,10 @@ struct SealedFallback;
 
 impl Service<http::Request<Body>> for SealedFallback {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Self::Response, Infallible>;
+    type Error = !;
+    type Future = BoxFuture<Self::Response, !>;
 
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

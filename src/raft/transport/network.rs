@@ -13,6 +13,8 @@
 //! identifies one leadership. A *read barrier* is the round of heartbeats with which a leader
 //! confirms its leadership before a linearizable read.
 
+#![expect(clippy::result_large_err, reason = "openraft defines the errors")]
+
 mod append;
 mod committed_entries;
 mod full_member;

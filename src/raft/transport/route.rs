@@ -1,6 +1,5 @@
 //! Routes calls to several gRPC services on one port, without a web framework.
 
-use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use http::{Request, Response};
@@ -15,7 +14,7 @@ pub(crate) struct ServiceRouter<S, O> {
     pub(crate) others: O,
 }
 
-type ResponseFuture = BoxFuture<Response<Body>, Infallible>;
+type ResponseFuture = BoxFuture<Response<Body>, !>;
 
 impl<S, O> Service<Request<Body>> for ServiceRouter<S, O>
 where
@@ -23,11 +22,11 @@ where
     O: Service<Request<Body>, Future = ResponseFuture>,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = ResponseFuture;
 
     /// Generated services are always ready.
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

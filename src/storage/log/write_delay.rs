@@ -32,7 +32,7 @@ impl WriteDelay {
         // This can't fail, because `update` always returns a value.
         let _ = self
             .micros
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, update);
     }
 
     /// Returns the time to add to a timeout that waits for another node. It is a few milliseconds

@@ -55,7 +55,7 @@ impl KeyUseCounters {
 
         let reservation =
             self.used_slots
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used_slots| {
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |used_slots| {
                     (used_slots < max).then_some(used_slots + 1)
                 });
         if reservation.is_err() {

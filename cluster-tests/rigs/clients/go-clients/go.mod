@@ -1,6 +1,6 @@
 module go-clients
 
-go 1.24.0
+go 1.27
 
 require github.com/libopenstorage/secrets v0.0.0-20240416031220-a17cf7f72c6c
 

@@ -3,6 +3,9 @@
   <groupId>keswick</groupId>
   <artifactId>spring-client</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>org.springframework.vault</groupId>

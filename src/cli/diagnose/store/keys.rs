@@ -4,7 +4,6 @@
 //! name, and is then the *current* key of that name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_key_name;
@@ -68,7 +67,7 @@ pub(super) async fn look_up(
             Err(error) => Err(error),
         };
         keys.insert(name.to_owned(), ClusterKey::new(current));
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     let Ok(()) = describe_each(client, &valid, KEYSTORE_RATE, add_current).await;
 
@@ -77,7 +76,7 @@ pub(super) async fn look_up(
         if let (Some(key), Ok(removed)) = (keys.get_mut(name), removed) {
             key.add_removed(name, &removed);
         }
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     let Ok(()) = ConcurrentReads::new(client, "Reading the removed keys")
         .for_each(

@@ -112,7 +112,7 @@ impl MemberProber for FakePeers {
 fn take_one(times: &AtomicU32) -> bool {
     let less = |times: u32| times.checked_sub(1);
     times
-        .fetch_update(Ordering::SeqCst, Ordering::SeqCst, less)
+        .try_update(Ordering::SeqCst, Ordering::SeqCst, less)
         .is_ok()
 }
 

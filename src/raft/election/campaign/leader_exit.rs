@@ -7,7 +7,6 @@
 //! new one, the voter treats the lease as expired until it hears from a leader again. A *pre-vote*,
 //! the trial election before each campaign, ensures that a majority has seen the same.
 
-use std::convert::Infallible;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ pub(super) struct LeaderExit {
 
 impl CampaignController {
     /// Watches the current leader, and wakes the election loop when its process exits.
-    pub(super) async fn watch_leader_exits(&self) -> Infallible {
+    pub(super) async fn watch_leader_exits(&self) -> ! {
         let mut metrics = self.0.raft.server_metrics();
         loop {
             let current = metrics.borrow_and_update().clone();
@@ -66,13 +65,15 @@ impl CampaignController {
                 biased;
                 changed = metrics.changed() => {
                     if changed.is_err() {
-                        // Raft has stopped, so there is nothing left to watch.
-                        return std::future::pending().await;
+                        break;
                     }
                 }
                 () = watch => {}
             }
         }
+
+        // Raft has stopped, so there is nothing left to watch.
+        std::future::pending().await
     }
 
     /// Locks the exit that this node has observed since it last heard from a leader. The value is

@@ -22,7 +22,6 @@ mod copies;
 mod leader_exit;
 mod voter;
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -292,7 +291,7 @@ impl CampaignController {
         }
     }
 
-    async fn run_elections(&self) -> Infallible {
+    async fn run_elections(&self) -> ! {
         let timing = self.0.timing;
         let mut refusals = 0;
         let mut leader_since = None;

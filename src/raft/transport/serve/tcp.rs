@@ -1,7 +1,5 @@
 //! Serves the cluster port: TCP, mutual TLS and HTTP/2.
 
-use std::convert::Infallible;
-
 use futures_util::future::BoxFuture;
 use keswick_base::limits::SHUTDOWN_GRACE;
 use tokio::net::TcpListener;
@@ -67,7 +65,7 @@ async fn serve(
 async fn close_after_grace_period(
     stop_signal: oneshot::Receiver<()>,
     close_sender: watch::Sender<bool>,
-) -> Infallible {
+) -> ! {
     if stop_signal.await.is_ok() {
         tokio::time::sleep(SHUTDOWN_GRACE).await;
         // Ignore the error: it means that all connections are already closed.
