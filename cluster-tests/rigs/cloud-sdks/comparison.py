@@ -30,7 +30,7 @@ class Difference(NamedTuple):
         return f"{self.operation}: only from {self.client}: {self.trait}"
 
     def matches(self, pattern: "Difference") -> bool:
-        return all(map(fnmatchcase, self, pattern))
+        return all(map(fnmatchcase, self, pattern, strict=True))
 
 
 ALLOWED_PATTERNS = [Difference(operation, client, trait) for operation, client, listed in ALLOWED for trait in listed]

@@ -345,13 +345,14 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
             new = list(itertools.islice(many, 500 if kind in ("keys", "identities") else 40))
             names.extend(new)
             identities = (json.dumps({"identity": name.encode().hex()[-64:]}).encode() for name in new)
-            yield {
+            steps: dict[str, list[Iterator[Call]]] = {
                 "keys": [for_each("POST", "/v1/key/create/", new)],
                 "attributes": [for_each("POST", "/v1/key/create/", new), for_each("POST", "/v1/key/edit/", new, description)],
                 "secrets": [for_each("POST", "/v1/secret/data/", new, SECRET)],
                 "policies": [for_each("POST", "/v1/policy/write/", new, policy)],
                 "identities": [(Call("POST", "/v1/policy/assign/many", body=body) for body in identities)],
-            }[kind]
+            }
+            yield steps[kind]
 
     nodes.send(for_each("POST", "/v1/policy/write/", ["many"], policy))
     measure(nodes, kind, lambda: print(nodes.fill(growth(), streams=8)))
