@@ -106,7 +106,7 @@ fn listings_have_many_identities_and_very_long_cells() {
         "kes access grant app --keys app; kes policy info app --identities; kes key create last",
     );
     cluster.until_printed(r#"cat "$1"/node1/audit*"#, "/v1/key/create/last");
-    let described = r#"grep -c /v1/identity/describe/ "$1"/node1/audit*"#;
+    let described = r#"cat "$1"/node1/audit* | grep -c /v1/identity/describe/"#;
     let count: u32 = cluster.succeeds(described).trim().parse().expect("a count");
     assert!(count < 10, "{count}");
 

@@ -96,7 +96,9 @@ async fn the_smallest_member_ends_the_growth_until_a_purge_or_a_higher_limit() {
     let kv = KvClient::admin(node);
     kv.remove("s0").await;
     assert_kes(node, "key create new", 1, &[REFUSAL]);
+    kv.remove("s1").await;
     node.kes_ok("kv purge --yes secret/s0");
+    node.kes_ok("kv purge --yes secret/s1");
     cluster.nodes[1].kes_ok("key create new");
 
     // A member starts although the state exceeds its limit, and creates its predefined keys.

@@ -62,7 +62,7 @@ while true; do
     esac
     shift
 done
-if [ -n "${KES_ISOLATED:-}" ] || [[ -n $tests_only && $1 != */deps/* ]]; then
+if [ -n "${KES_ISOLATED:-}" ] || [[ -n $tests_only && $1 != */build/*/out/* ]]; then
     exec "$@"
 fi
 

@@ -59,7 +59,10 @@ fn without_namespaces_only_test_programs_run_and_they_do_not_count_as_isolated()
     let run = TestDirectory::new();
     for (name, script) in [
         ("bin/unshare", "exit 1"),
-        ("target/deps/test", "echo \"isolated: ${KES_ISOLATED:-no}\""),
+        (
+            "target/build/kes/out/test",
+            "echo \"isolated: ${KES_ISOLATED:-no}\"",
+        ),
     ] {
         run.write(name, format!("#!/bin/sh\n{script}\n"));
         std::fs::set_permissions(run.path(name), Permissions::from_mode(0o755)).expect("a mode");
@@ -67,10 +70,10 @@ fn without_namespaces_only_test_programs_run_and_they_do_not_count_as_isolated()
     let path = std::env::var("PATH").expect("PATH");
     run.set_variable("PATH", &format!("{}:{path}", run.path("bin").display()));
 
-    let test = isolate(&run, &["--tests-only", "target/deps/test"]);
+    let test = isolate(&run, &["--tests-only", "target/build/kes/out/test"]);
     assert_eq!(test.stdout, b"isolated: no\n", "{test:?}");
     assert!(test.status.success(), "{test:?}");
-    let script = isolate(&run, &["target/deps/test"]);
+    let script = isolate(&run, &["target/build/kes/out/test"]);
     assert!(
         !script.status.success() && script.stdout.is_empty(),
         "{script:?}"

@@ -4,7 +4,17 @@ use tempfile::TempDir;
 
 /// Returns the number of bytes that this thread has read from disks.
 pub fn disk_reads() -> u64 {
-    let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux");
+    read_counter("/proc/thread-self/io")
+}
+
+/// Returns the number of bytes that all threads, including those of other tests, have read from
+/// disks.
+pub fn process_disk_reads() -> u64 {
+    read_counter("/proc/self/io")
+}
+
+fn read_counter(path: &str) -> u64 {
+    let counters = std::fs::read_to_string(path).expect("Linux");
     counters
         .lines()
         .find_map(|line| line.strip_prefix("read_bytes: "))

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Mutex;
 
 use keswick_base::limits::ENCODED_BYTES_MAX;
-use keswick_base::testing::disk_reads::{disk_reads, folder_on_disk};
+use keswick_base::testing::disk_reads::{folder_on_disk, process_disk_reads};
 
 use super::crash::copy_directory;
 use super::*;
@@ -253,13 +253,13 @@ async fn the_same_directory_is_not_opened_twice() {
 /// After a failed write, the page cache may have data that the disk lacks, so a start must read
 /// from the disk itself.
 #[tokio::test]
-#[ignore = "needs a target directory on a disk whose reads the kernel counts"]
-async fn a_start_compares_the_database_with_the_disk() {
+#[ignore = "needs an idle machine, and a target directory on a disk whose reads the kernel counts"]
+async fn timed_a_start_compares_the_database_with_the_disk() {
     let folder = folder_on_disk();
     fill_storage(folder.path()).await;
     let file = std::fs::metadata(folder.path().join("db/db")).expect("a database");
-    let before = disk_reads();
+    let before = process_disk_reads();
     open(folder.path());
-    let (read, stored) = (disk_reads() - before, file.blocks() * 512);
+    let (read, stored) = (process_disk_reads() - before, file.blocks() * 512);
     assert!(read >= stored / 2, "read {read} bytes of {stored}");
 }
