@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
-use mimalloc::MiMalloc;
+use keswick_node::Allocator;
 
-/// mimalloc keeps memory usage flat under load, see `src/docs/adr/0005-allocator.md`.
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     keswick_cli::run()

@@ -35,7 +35,6 @@ use actix::Addr;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::actor::AuthzActor;
 use keswick_base::clock::Timestamp;
-use keswick_base::memory;
 use keswick_base::os::system;
 use keswick_base::secret::Key256;
 use keswick_base::tasks::exit::ActorExitGuard;
@@ -94,7 +93,7 @@ fn root_key_error(error: SealError) -> NodeError {
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let _notice = SlowStepNotice::for_data_directory(&path);
     let open_task = task::spawn_blocking(move || {
-        adjust_allocator();
+        crate::allocator::adjust_to_memory_limit();
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks))
             .map_err(|error| to_node_error(error, &path))?;
         super::startup::former_directory::warn_if_present(&path);
@@ -105,16 +104,6 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     open_task
         .await
         .map_err(|error| NodeError::ClusterComponent(error.into()))?
-}
-
-/// Makes the allocator unmap freed memory at once, if memory is scarce.
-///
-/// Otherwise it keeps freed memory for a second, or for ever if the memory is locked. That can be
-/// more than a small node has in use.
-fn adjust_allocator() {
-    if memory::is_scarce() {
-        mimalloc::option_set_enabled(mimalloc::sys::mi_option_disallow_arena_alloc, true);
-    }
 }
 
 /// Converts the failure to open the data directory at `path`. Blocks.

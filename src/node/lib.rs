@@ -5,6 +5,7 @@
 //! files of a stopped node.
 
 mod actor_reply;
+mod allocator;
 mod audit_log;
 mod audited_run;
 mod cluster;
@@ -30,6 +31,7 @@ mod startup;
 mod tls;
 
 pub use self::startup::former_directory;
+pub use allocator::Allocator;
 pub use dev::{DevCredentials, local_addresses};
 pub use error::NodeError;
 #[cfg(debug_assertions)]

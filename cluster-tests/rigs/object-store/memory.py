@@ -369,7 +369,7 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
             listing = json.loads(shell(f"kes {'kv' if is_secret else 'key'} ls --deleted --json"))
             targets = [(item["path" if is_secret else "name"], {"id": item["id"]}) for item in listing]
             # A purge waits for the rewriting of the databases, so many must be in flight.
-            step(verb, (Call("POST", f"{routes}/{verb}/{name}", body=json.dumps(body).encode()) for name, body in targets), 200 if len(targets) > 1000 else 30)
+            step(verb, (Call("POST", f"{routes}/{verb}/{name}", body=json.dumps(body).encode()) for name, body in targets), 200 if verb == "purge" and len(targets) > 500 else 30)
         measure(nodes, "rewriting", lambda: nodes.until("new databases", lambda: all(map(rewrites, nodes.machines))))
     shell("kes key create another")
 

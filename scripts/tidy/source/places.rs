@@ -84,9 +84,10 @@ pub(super) const ENVIRONMENT: &[&str] = &[
     "providers/aws/chain.rs",
 ];
 
-/// The only files with `unsafe` code. They define or call C functions. Only the first two are part of `kes`.
+/// The only files with `unsafe` code. They define or call C functions. Only the first three are part of `kes`.
 pub(super) const UNSAFE: &[&str] = &[
     "src/base/os/windows/calls.rs",
+    "src/node/allocator.rs",
     "src/storage/db/engine_sync.rs",
     "cluster-tests/simulation/world/c_library.rs",
     "cluster-tests/fuzz/guided.rs",
