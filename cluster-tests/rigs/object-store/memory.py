@@ -364,12 +364,19 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
     else:
         is_secret = kind.endswith("secrets")
         remove, routes = ("/v1/secret/metadata/", "/v1/cluster/kv") if is_secret else ("/v1/key/delete/", "/v1/key")
-        for verb in ("restore", "purge"):
-            step("removal", for_each("DELETE", remove, names))
+
+        def for_removed(verb: str) -> list[Call]:
             listing = json.loads(shell(f"kes {'kv' if is_secret else 'key'} ls --deleted --json"))
-            targets = [(item["path" if is_secret else "name"], {"id": item["id"]}) for item in listing]
-            # A purge waits for the rewriting of the databases, so many must be in flight.
-            step(verb, (Call("POST", f"{routes}/{verb}/{name}", body=json.dumps(body).encode()) for name, body in targets), 200 if verb == "purge" and len(targets) > 500 else 30)
+            targets = ((item["path" if is_secret else "name"], {"id": item["id"]}) for item in listing)
+            return [Call("POST", f"{routes}/{verb}/{name}", body=json.dumps(body).encode()) for name, body in targets]
+
+        step("removal", for_each("DELETE", remove, names))
+        step("restore", iter(for_removed("restore")))
+        step("removal", for_each("DELETE", remove, names))
+        # A purge takes seconds, and a node refuses those beyond its limit. Ten rounds purge about 2,000 names.
+        for _ in range(10):
+            if purges := for_removed("purge")[:1000]:
+                step("purge", iter(purges), streams=200)
         measure(nodes, "rewriting", lambda: nodes.until("new databases", lambda: all(map(rewrites, nodes.machines))))
     shell("kes key create another")
 

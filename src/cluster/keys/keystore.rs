@@ -34,6 +34,7 @@ use keswick_raft::{ClusterError, ProposeError, RaftHandle, request_id};
 use keswick_state_machine::{
     AliasTarget, KeyLocation, Op, Rejection, RequestId, SettingChange, State, VersionChange,
 };
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::error::{
@@ -52,6 +53,10 @@ pub(crate) const KEY_KIND: &str = "key";
 /// rotated after the record was encrypted.
 pub(crate) const SEAL_ATTEMPTS_MAX: usize = 3;
 
+/// Maximum number of purges in progress at a node. Each keeps querying all members for seconds,
+/// which takes memory on both sides.
+const PURGES_MAX: usize = 64;
+
 /// The replicated keystore. Clones share their state.
 #[derive(Clone)]
 pub struct RaftKeyStore<R: Replica = RaftHandle> {
@@ -62,6 +67,8 @@ pub struct RaftKeyStore<R: Replica = RaftHandle> {
     /// Locks by name that serialize this node's rotations of a key, and its competing writes of a
     /// KV secret, which is stored like a key.
     pub(crate) name_locks: Arc<NameLocks>,
+    /// One permit for each purge in progress.
+    pub(super) purges: Arc<Semaphore>,
 }
 
 /// Settings for the retention and automatic rotation of keys.
@@ -103,6 +110,7 @@ impl<R: Replica> RaftKeyStore<R> {
             role: Role::Only,
             rules: KeyLifecycleSettings::default(),
             name_locks: Arc::default(),
+            purges: Arc::new(Semaphore::new(PURGES_MAX)),
         }
     }
 

@@ -4,10 +4,12 @@
 //! removed key can also be *added* to the current key of the same name, which then decrypts its
 //! ciphertexts too.
 
+use keswick_base::cluster_error::ClusterError;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::PurgePrecondition;
 use keswick_state_machine::{Op, RequestId};
+use tokio::sync::SemaphorePermit;
 
 use crate::error::{failed, unavailable};
 use crate::keys::keystore::RaftKeyStore;
@@ -15,6 +17,17 @@ use crate::keys::versions::erased_first_version;
 use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
+    /// Counts a purge as in progress until the result is dropped.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Overloaded`] if too many purges are in progress.
+    pub(crate) fn begin_purge(&self) -> Result<SemaphorePermit<'_>, StoreError> {
+        self.purges
+            .try_acquire()
+            .map_err(|_| unavailable(ClusterError::Overloaded))
+    }
+
     /// Checks that no member can still encrypt with a removed key or version of `name`, before it
     /// is purged. Each member must have applied the removal, or must have stopped serving keys.
     ///
@@ -61,6 +74,7 @@ impl<R: Replica> RaftKeyStore<R> {
         number: u32,
         check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
+        let _permit = self.begin_purge()?;
         let key = match added {
             Some(id) => {
                 self.catch_up().await?;

@@ -236,6 +236,7 @@ impl<R: Replica> RaftKeyStore<R> {
         id: RequestId,
         check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
+        let _permit = self.begin_purge()?;
         self.check_removed_key_exists(name, id).await?;
         self.check_members(name, check).await?;
 

@@ -152,6 +152,7 @@ impl<R: Replica> SecretStore<R> {
         path: &SecretPath,
         target: Deleted,
     ) -> Result<Vec<String>, SecretError> {
+        let _permit = self.0.begin_purge()?;
         let name = path.stored_name();
         let restorable = self.find_restorable(name, target).await?;
         self.with_state(|state| self.check_has_all_changes(state))?;
