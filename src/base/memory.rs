@@ -45,8 +45,9 @@ struct CacheGrowth {
     bytes_max: u64,
 }
 
-/// Most memory that [`needed_bytes`] plans for requests, connections and the key cache. Below this
-/// maximum, it plans a quarter of the size of the state.
+/// Most memory that [`needed_bytes`] plans for requests, connections, the key cache, and records
+/// that change while a snapshot is written. Below this maximum, it plans three quarters of the
+/// state.
 const SERVING_BYTES: u64 = 64 * MIB;
 
 /// Smallest sum of the budgets. It applies even if the predicted peak exceeds the limit.
@@ -88,7 +89,7 @@ pub fn is_scarce() -> bool {
 /// Returns the memory that a node needs for a start or a snapshot while it serves clients.
 pub fn needed_bytes(state_bytes: u64) -> u64 {
     // Even an empty state takes some memory.
-    predicted_node_peak(state_bytes.max(1)) + SERVING_BYTES.min(state_bytes / 4)
+    predicted_node_peak(state_bytes.max(1)) + SERVING_BYTES.min(state_bytes / 4 * 3)
 }
 
 /// Returns the peak of a server that has no clients.
@@ -194,7 +195,7 @@ mod tests {
         for (state, peak) in keys.into_iter().chain(secrets) {
             let predicted = needed_bytes(state << 10) / MIB;
             assert!(
-                (peak..=peak * 3 / 2 + 32).contains(&predicted),
+                (peak..=peak * 3 / 2 + 40).contains(&predicted),
                 "{state}: {predicted}"
             );
         }

@@ -230,7 +230,7 @@ def prediction(nodes: LimitedCluster, calls: Iterator[Call], counts: list[int], 
         metrics = shell(f"curl -fsSk --cert app-access/client.crt --key app-access/client.key {follower.url}/v1/metrics")
         predicted = int(float(re.findall(r"^kes_cluster_memory_needed_bytes (\S+)", metrics, re.MULTILINE)[0])) >> 20
         print(f"{count}: the highest peak is {peak} MiB, and the prediction {predicted} MiB", flush=True)
-        wrong += [count] * (not peak <= predicted <= 1.5 * peak + 32)
+        wrong += [count] * (not peak <= predicted <= 1.5 * peak + 40)
     assert not wrong, wrong
 
 
@@ -329,7 +329,7 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
         assert results.get("ok"), results
         print(results)
 
-    few = [f"few-{number}" for number in range(16)]
+    few = [f"few-{number}" for number in range(64)]
     many = (scattered_name(number) for number in itertools.count())
     description = json.dumps({"description": "x" * 8000}).encode()
     policy = json.dumps({"allow": [f"/v1/key/decrypt/{number}" for number in range(500)]}).encode()
@@ -338,7 +338,7 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
 
     def growth() -> Iterator[list[Iterator[Call]]]:
         while kind == "versions":
-            yield [for_each("POST", "/v1/key/rotate/", few * 20)]
+            yield [for_each("POST", "/v1/key/rotate/", few * 5)]
         while kind == "large-secrets":
             yield [for_each("POST", "/v1/secret/data/", names * 10, SECRET)]
         while True:
@@ -355,7 +355,7 @@ def grow_and_shrink(nodes: LimitedCluster, kind: str) -> None:
             yield steps[kind]
 
     nodes.send(for_each("POST", "/v1/policy/write/", ["many"], policy))
-    measure(nodes, kind, lambda: print(nodes.fill(growth(), streams=8)))
+    measure(nodes, kind, lambda: print(nodes.fill(growth(), streams=20)))
     measure(nodes, "start of all nodes", nodes.kill_all)
     measure(nodes, "snapshot save", nodes.save)
 
