@@ -97,7 +97,11 @@ impl State {
         // snapshot, a second copy is made before the first one is freed.
         let authorizer_bytes = 2 * policies.memory_bytes() + identities.memory_bytes();
 
-        (record_bytes.iter().sum::<usize>() + use_bytes + authorizer_bytes) as u64
+        // The removal or restore of a key copies its attributes, while a snapshot may hold the
+        // former ones. Ciphertexts are shared instead.
+        let copied_bytes = attributes.memory_bytes();
+
+        (record_bytes.iter().sum::<usize>() + use_bytes + authorizer_bytes + copied_bytes) as u64
     }
 }
 
