@@ -106,6 +106,7 @@ pub(super) const SYSTEM_SPECIFIC: &[&str] = &[
     "keystore/directory.rs",
     "keystore/directory/",
     "kubernetes_kms/",
+    "node/allocator.rs",
     "storage/db/engine_sync.rs",
 ];
 
