@@ -125,7 +125,7 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
 
 /// Warns if the cluster would refuse to create a deleted policy again.
 async fn warn_if_cluster_is_full(client: &Client) {
-    // Ignore the errors: the check of the members has reported them.
+    // Ignore the errors: the check of the members reports them.
     let Ok(Ok(status)) = timeout(Duration::from_secs(1), client.cluster_status()).await else {
         return;
     };
@@ -223,7 +223,10 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
 
     // Warn of cluster members that have not confirmed the deletion. Do so even if nothing has
     // changed, so that a repeated command shows their progress.
-    let unconfirmed = unconfirmed::warn_of_members(&client).await;
+    let (unconfirmed, ()) = tokio::join!(
+        unconfirmed::warn_of_members(&client),
+        warn_if_cluster_is_full(&client)
+    );
     if !existed {
         let warning = format!(
             "there is no policy {}, so nothing was changed; 'kes policy ls' lists the names",
@@ -234,7 +237,6 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
 
     if let Some(policy) = policy.or_report("which rules the policy had").flatten() {
         note_how_to_grant_again(&policy);
-        warn_if_cluster_is_full(&client).await;
     }
 
     let key_file = usual_directory(name).join(API_KEY_FILE);
