@@ -63,7 +63,8 @@ async fn timed_the_server_reads_no_requests_until_the_client_reads_its_empty_res
     let unsent = loop {
         let mut unsent = batch.as_bytes();
         sent += BATCH;
-        match timeout(Duration::from_secs(5), writer.write_all_buf(&mut unsent)).await {
+        // Stay below the timeout for a request head: the server may have stopped reading within one.
+        match timeout(Duration::from_secs(2), writer.write_all_buf(&mut unsent)).await {
             Ok(written) => written.expect("an open connection"),
             Err(_elapsed) => break unsent,
         }
