@@ -4,8 +4,9 @@
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Output};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::inspection::files::named_files_below;
@@ -98,7 +99,7 @@ impl Manual {
     /// tested.
     #[track_caller]
     pub(super) fn block(&self, page: &str, start: &str) -> String {
-        let mut blocks = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.lock();
         let is_it = |block: &&Block| block.page == page && block.text.starts_with(start);
         let text = blocks
             .iter()
@@ -114,10 +115,7 @@ impl Manual {
 
     /// Returns the blocks that overwrote a file when they were pasted a second time.
     pub(super) fn overwriting_blocks(&self) -> Vec<String> {
-        self.overwriting
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.overwriting.lock().clone()
     }
 
     /// Returns the page and first line of every shell block that no test has used.
@@ -125,7 +123,6 @@ impl Manual {
         let untested = self
             .blocks
             .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
             .into_iter()
             .filter(|block| block.language == "sh" && !block.is_followed);
         let line = |text: &str| text.lines().next().unwrap_or_default().to_owned();
@@ -274,11 +271,7 @@ impl<'a> Reader<'a> {
         let first = commands.lines().next().unwrap_or_default();
         for (path, content) in files {
             if std::fs::read(&path).ok().as_ref() != Some(&content) {
-                let mut overwriting = self
-                    .manual
-                    .overwriting
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner);
+                let mut overwriting = self.manual.overwriting.lock();
                 overwriting.push(format!("{page}, '{first}': {path}"));
                 std::fs::write(path, content).expect("write");
             }

@@ -2,8 +2,9 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -29,7 +30,7 @@ fn receive(listener: &TcpListener, tls: ServerConfig, lines: &Mutex<String>) {
         let message = String::from_utf8(message).expect("UTF-8");
         let header: Vec<&str> = message.splitn(8, ' ').collect();
         assert_eq!((header[0], header[3]), ("<110>1", "keys"), "{message}");
-        let mut lines = lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = lines.lock();
         lines.push_str(header[7]);
         lines.push('\n');
     }
@@ -46,7 +47,7 @@ async fn a_syslog_server_receives_a_copy_of_the_audit_log() {
         let lines = Arc::clone(&lines);
         move || receive(&listener, tls, &lines)
     });
-    let copied = || lines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let copied = || lines.lock().clone();
 
     let audit = format!(
         "audit:\n  file:\n    path: '{{RUN}}/audit.jsonl'\n  syslog:\n    \

@@ -15,11 +15,11 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use keswick_base::identity::Identity;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::log_limit::{LogDecision, LogLimiter};
 use self::recent::RecentProblems;
@@ -141,8 +141,7 @@ impl ClientProblems {
         } else {
             &self.without_rights
         };
-        // Ignore poisoning: the worst consequence is a wrong count.
-        tables.lock().unwrap_or_else(PoisonError::into_inner)
+        tables.lock()
     }
 }
 

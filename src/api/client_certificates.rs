@@ -1,11 +1,12 @@
 //! Remembers the latest verified certificate of each client, so that its expiry can be announced.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use keswick_base::identity::Identity;
 use keswick_crypto::tls::expiry::Expiry;
 use keswick_wire::diagnosis::CertificateFacts;
+use parking_lot::Mutex;
 
 use crate::resources::certificate_facts;
 
@@ -50,13 +51,13 @@ pub(crate) struct Presented {
 impl ClientCertificates {
     /// Records the certificate of a new connection, which must hold the result while it is open.
     pub(crate) fn record(&self, identity: &Identity, certificate: Presented) -> ConnectionToken {
-        insert(&mut self.table(), identity, certificate)
+        insert(&mut self.0.lock(), identity, certificate)
     }
 
     /// Records a certificate that a proxy has forwarded with a request. Does nothing if that would
     /// block.
     pub(crate) fn record_forwarded(&self, identity: &Identity, certificate: Presented) {
-        if let Ok(mut table) = self.0.try_lock() {
+        if let Some(mut table) = self.0.try_lock() {
             insert(&mut table, identity, certificate);
         }
     }
@@ -69,7 +70,7 @@ impl ClientCertificates {
         now: i64,
         has_rights: impl Fn(&Identity) -> bool,
     ) -> Vec<CertificateFacts> {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         table.retain(|identity, entry| {
             entry.is_active(now) && (entry.certificate.is_proxy || has_rights(identity))
         });
@@ -91,11 +92,6 @@ impl ClientCertificates {
         // Put due renewals before mere announcements, and each group in the order of expiry.
         due.sort_by_key(|certificate| (!certificate.is_due, certificate.expires));
         due
-    }
-
-    fn table(&self) -> MutexGuard<'_, HashMap<Identity, Entry>> {
-        // Ignore poisoning: no operation leaves the table inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,11 +3,12 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keswick_access::Request;
 use keswick_base::identity::Identity;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::route::CostlyKind;
@@ -68,8 +69,7 @@ impl CostlyRequests {
 
     /// Takes a place in the queue `id`. Returns `None` if there is none left.
     fn enter(&self, id: QueueId) -> Option<Arc<Semaphore>> {
-        // Ignore poisoning: no operation leaves the map half-updated.
-        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.0.lock();
         if let Some(queue) = queues.get(&id).and_then(Weak::upgrade) {
             let length_with_this_request = Arc::strong_count(&queue);
             return (length_with_this_request <= QUEUED_MAX).then_some(queue);
@@ -151,6 +151,6 @@ mod tests {
                 .await;
             assert!(turn.is_some());
         }
-        assert!(requests.0.lock().expect("a lock").len() < 10);
+        assert!(requests.0.lock().len() < 10);
     }
 }

@@ -185,26 +185,20 @@ impl Clock for BootClock {
 /// A clock for tests that advances only when `advance` is called.
 #[cfg(any(test, feature = "test-util"))]
 #[derive(Default)]
-pub struct ManualClock(std::sync::Mutex<Duration>);
+pub struct ManualClock(parking_lot::Mutex<Duration>);
 
 #[cfg(any(test, feature = "test-util"))]
 impl ManualClock {
     /// Advances the clock by `duration`.
     pub fn advance(&self, duration: Duration) {
-        *self
-            .0
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) += duration;
+        *self.0.lock() += duration;
     }
 }
 
 #[cfg(any(test, feature = "test-util"))]
 impl Clock for ManualClock {
     fn elapsed(&self) -> Duration {
-        *self
-            .0
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

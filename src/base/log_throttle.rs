@@ -1,8 +1,8 @@
 //! Keeps a repeated message from flooding the error log.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Remembers when a message was last logged.
@@ -13,7 +13,7 @@ impl LogThrottle {
     /// Returns whether to log the message now: the first time, and then at most once per
     /// `interval`.
     pub fn allow(&self, interval: Duration) -> bool {
-        let mut logged_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.0.lock();
         let is_due = logged_at.is_none_or(|time| time.elapsed() >= interval);
         if is_due {
             *logged_at = Some(Instant::now());

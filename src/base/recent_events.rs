@@ -2,9 +2,9 @@
 //! recent ones.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum number of events that are kept. Older ones are dropped.
@@ -17,7 +17,7 @@ pub struct RecentEvents<T = ()>(Mutex<VecDeque<(Instant, T)>>);
 impl<T: Clone> RecentEvents<T> {
     /// Records an event that has just occurred.
     pub fn record(&self, value: T) {
-        let mut events = self.lock();
+        let mut events = self.0.lock();
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
@@ -26,16 +26,12 @@ impl<T: Clone> RecentEvents<T> {
 
     /// Returns the values of the events that are at most `age` old, oldest first.
     pub fn within(&self, age: Duration) -> Vec<T> {
-        self.lock()
+        self.0
+            .lock()
             .iter()
             .filter(|(time, _)| time.elapsed() <= age)
             .map(|(_, value)| value.clone())
             .collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, T)>> {
-        // Ignore poisoning: no operation leaves the queue half-updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

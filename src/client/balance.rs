@@ -4,10 +4,11 @@
 //! that failed is skipped for 30 seconds, and then gets one probe request at a time until one
 //! succeeds.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Clock;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::endpoint::Locality;
 
@@ -97,7 +98,7 @@ impl Balancer {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<State>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock()
     }
 }
 

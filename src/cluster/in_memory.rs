@@ -3,7 +3,7 @@
 //! Keys behave as in a real cluster, but are lost when the process ends.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_access::audit::OwnChangeRecorder;
@@ -22,6 +22,7 @@ use keswick_keystore::{
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::level::supported;
 use keswick_state_machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use crate::keys::maintenance::{ClusterHourDuration, run_key_maintenance};
@@ -98,8 +99,7 @@ impl InMemoryKeyStore {
 
 impl SingleReplica {
     fn state(&self) -> MutexGuard<'_, State> {
-        // A poisoned lock is harmless, because applying a command never panics halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn apply(&self, request_id: RequestId, op: Op) -> Result<Outcome, ProposeError> {

@@ -4,9 +4,9 @@
 //! around at the end of the list. A *change* is any request that is not a read.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reqwest::Url;
 use tokio::time::Instant;
 
@@ -98,10 +98,7 @@ impl Addresses {
             return;
         }
 
-        *self
-            .tested_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.tested_at.lock() = Instant::now();
 
         if !self.is_failover_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -139,10 +136,7 @@ impl Addresses {
             return false;
         }
 
-        let mut tested_at = self
-            .tested_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut tested_at = self.tested_at.lock();
         let is_due = tested_at.elapsed() >= interval;
         if is_due {
             *tested_at = Instant::now();

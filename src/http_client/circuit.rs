@@ -6,10 +6,10 @@
 //! * *Half open*: one probe request passes. Its success closes the circuit, and its failure doubles
 //!   the next pause.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::tasks::backoff::{next_pause, with_jitter};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::{Cause, RemoteError};
@@ -143,8 +143,7 @@ impl Circuit {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no operation leaves the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

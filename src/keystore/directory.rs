@@ -40,13 +40,13 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use keswick_base::effects::record_write;
 use keswick_base::name::{dotted_name_of_entry, entry_name, is_valid_name};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::cipher::OVERHEAD;
+use parking_lot::RwLock;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstat, linkat, openat, statat, unlinkat};
 use rustix::io::Errno;
 
@@ -296,7 +296,7 @@ impl Directory {
     /// the result might not survive a power failure.
     fn read(&self, name: &str) -> Result<SecretBytes, StoreError> {
         let path = || self.path.join(name);
-        let _read_lock = self.in_place.read().unwrap_or_else(PoisonError::into_inner);
+        let _read_lock = self.in_place.read();
 
         // Without NONBLOCK, a named pipe with this name would block the thread forever.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
@@ -418,10 +418,7 @@ impl Directory {
     /// Writes a new file directly under its final name, for file systems without hard links. A
     /// crash can leave a partial file behind.
     fn create_in_place(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
-        let _write_lock = self
-            .in_place
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _write_lock = self.in_place.write();
 
         match self.write_exclusive(name, content) {
             Ok(()) => {

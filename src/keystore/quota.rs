@@ -3,11 +3,11 @@
 
 mod pace;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::tasks::backoff::{next_pause, with_jitter};
 use keswick_http_client::RemoteError;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::pace::Pace;
@@ -74,7 +74,7 @@ impl QuotaWaiter {
     /// Limits the calls to 25 a second, a rate that then rises slowly until the first 429. Does
     /// nothing if the rate is limited already.
     pub fn start_slowly(&self) {
-        self.state().pace.start_slowly();
+        self.state.lock().pace.start_slowly();
     }
 
     /// Runs `call`, and repeats it while it is [throttled](StoreError::is_throttled). A call that
@@ -110,13 +110,13 @@ impl QuotaWaiter {
 
         loop {
             // Wait for this call's turn at the rate that all calls share.
-            let start_at = self.state().pace.reserve();
+            let start_at = self.state.lock().pace.reserve();
             let reserved_at = Instant::now();
             sleep_while(&may_repeat, start_at).await;
 
             let error = match call().await {
                 Ok(result) => {
-                    let mut state = self.state();
+                    let mut state = self.state.lock();
                     state.succeeded_at = Some(Instant::now());
                     state.pace.record_success();
                     return Ok(result);
@@ -126,7 +126,7 @@ impl QuotaWaiter {
 
             // Only status 429 shows that the rate is too high. `RetryLater` has other causes.
             if error.is_rate_limited() {
-                self.state().pace.slow_down(reserved_at);
+                self.state.lock().pace.slow_down(reserved_at);
             }
             let was_throttled = throttled_at.is_some();
             let should_retry = error.is_throttled() || (was_throttled && error.is_transient());
@@ -137,7 +137,7 @@ impl QuotaWaiter {
             // Give up if no call at all has succeeded for a long time. That time starts when this
             // call was first throttled, or at the last success of any call, whichever is later.
             let mut stalled_since = *throttled_at.get_or_insert_with(Instant::now);
-            if let Some(succeeded_at) = self.state().succeeded_at {
+            if let Some(succeeded_at) = self.state.lock().succeeded_at {
                 stalled_since = stalled_since.max(succeeded_at);
             }
             if stalled_since.elapsed() >= QUOTA_STALL_MAX {
@@ -151,11 +151,6 @@ impl QuotaWaiter {
 
             backoff = next_pause(backoff, BACKOFF_MAX);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no operation leaves the state half-updated.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

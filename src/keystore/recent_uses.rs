@@ -1,9 +1,9 @@
 //! Buffers key usage times on this node until the cluster records them.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_state_machine::{KeyUse, LastUse};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Key uses that have not been reported to the cluster yet.
@@ -18,7 +18,7 @@ impl UnreportedKeyUses {
     /// Records a use of the given key version. `hour` is in hours since the Unix epoch, and
     /// `operations` is a bit mask of the operations performed.
     pub fn record_use(&self, name: &str, number: u32, hour: u32, operations: u8) {
-        let mut uses = self.uses();
+        let mut uses = self.uses.lock();
         let last_use = uses.entry((name.into(), number)).or_default();
         *last_use = last_use.merged_with(LastUse { hour, operations });
         self.recorded.notify_one();
@@ -32,7 +32,7 @@ impl UnreportedKeyUses {
     /// Stores uses again that [`Self::take`] has returned.
     pub fn put_back(&self, taken: Vec<KeyUse>) {
         for key_use in taken {
-            let mut uses = self.uses();
+            let mut uses = self.uses.lock();
             let last_use = uses
                 .entry((key_use.name.into(), key_use.number))
                 .or_default();
@@ -42,7 +42,7 @@ impl UnreportedKeyUses {
 
     /// Removes and returns all recorded uses.
     pub fn take(&self) -> Vec<KeyUse> {
-        let uses = std::mem::take(&mut *self.uses());
+        let uses = std::mem::take(&mut *self.uses.lock());
         uses.into_iter()
             .map(|((name, number), last)| KeyUse {
                 name: name.into(),
@@ -50,10 +50,5 @@ impl UnreportedKeyUses {
                 last,
             })
             .collect()
-    }
-
-    fn uses(&self) -> MutexGuard<'_, HashMap<(Box<str>, u32), LastUse>> {
-        // Ignore poisoning: no operation leaves the map inconsistent.
-        self.uses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

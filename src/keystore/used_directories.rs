@@ -6,10 +6,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use keswick_base::name::{dotted_name_of_entry, is_valid_name};
 use keswick_base::os::files;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 /// Folder with the notes. Only a server sets it.
@@ -51,7 +52,7 @@ pub fn update(directory: &Path) {
         return;
     };
 
-    let _order = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _order = UPDATE.lock();
     // Ignore the errors: the cache directory may be read-only.
     match has_keys(directory) {
         Some(true) if !note.exists() => {

@@ -7,12 +7,12 @@
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::secret::SecretBytes;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::version_of;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// Encryption context, which makes the ciphertexts unusable for other purposes.
@@ -194,7 +194,8 @@ impl Provider {
             };
 
             let is_server_behind = self
-                .last_reported_version()
+                .last_reported
+                .lock()
                 .as_ref()
                 .is_some_and(|reported| version.precedes(reported));
             // Limit the wait: a server may never catch up if it was restored from a snapshot file
@@ -230,7 +231,7 @@ impl Provider {
     /// reported.
     fn report_key_id(&self, version: Version) -> String {
         let key_id = format!("{}/{}/{}", self.key, version.created_at, version.number);
-        let mut reported = self.last_reported_version();
+        let mut reported = self.last_reported.lock();
         if let Some(former) = reported.as_ref()
             && !version.continues(former)
         {
@@ -240,10 +241,7 @@ impl Provider {
                  'A key version is lost' in connect/kubernetes-secrets.md",
                 self.key, former.created_at, former.number
             );
-            *self
-                .loss_warning
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) = Some(warning);
+            *self.loss_warning.lock() = Some(warning);
         }
 
         *reported = Some(version);
@@ -253,16 +251,7 @@ impl Provider {
     /// Returns a warning, once, if the servers no longer use the last reported key version or a
     /// later one.
     pub(crate) fn take_loss_warning(&self) -> Option<String> {
-        self.loss_warning
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
-    }
-
-    fn last_reported_version(&self) -> MutexGuard<'_, Option<Version>> {
-        self.last_reported
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.loss_warning.lock().take()
     }
 }
 

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::unfold;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
+use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tokio::net::UnixListener;
 use tonic::transport::Server;
@@ -102,10 +102,7 @@ impl Service {
 
     /// Notifies the operator that the key works again, if an error was reported before.
     fn report_recovery(&self) {
-        let mut last_key_error = self
-            .last_key_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_key_error = self.last_key_error.lock();
         if !last_key_error.is_empty() {
             last_key_error.clear();
             (self.notify)("the key can be used again");
@@ -114,7 +111,7 @@ impl Service {
 
     /// Reports `problem` to the operator, unless it equals `last_reported`.
     fn report_once(&self, last_reported: &Mutex<String>, problem: String) {
-        let mut last_reported = last_reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_reported = last_reported.lock();
         if *last_reported != problem {
             (self.notify)(&problem);
             *last_reported = problem;

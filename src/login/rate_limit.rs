@@ -1,8 +1,8 @@
 //! Limits the requests to an issuer that unauthenticated clients can cause.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A token bucket that allows `burst` requests at once, and then one request per `interval`.
@@ -27,7 +27,7 @@ impl RateLimit {
 
     /// Returns whether a request is allowed now, and counts it if so.
     pub(crate) fn try_acquire(&self) -> bool {
-        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full_at = self.full_at.lock();
         let now = Instant::now();
         let next = now.max(*full_at) + self.interval;
 
@@ -40,7 +40,7 @@ impl RateLimit {
 
     /// Stops counting a request that [`Self::try_acquire`] has allowed.
     pub(crate) fn refund(&self) {
-        *self.full_at.lock().unwrap_or_else(PoisonError::into_inner) -= self.interval;
+        *self.full_at.lock() -= self.interval;
     }
 }
 

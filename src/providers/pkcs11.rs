@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
@@ -34,7 +33,7 @@ const TAG_BITS: std::ffi::c_ulong = 128;
 
 /// Digests of rejected PINs that are not recorded on disk. A rejected PIN is never sent again,
 /// because a few wrong PINs lock the token.
-static WRONG_PINS: std::sync::Mutex<BTreeSet<String>> = std::sync::Mutex::new(BTreeSet::new());
+static WRONG_PINS: parking_lot::Mutex<BTreeSet<String>> = parking_lot::Mutex::new(BTreeSet::new());
 
 /// The loaded PKCS #11 modules. They are never unloaded, because some modules crash on that. The
 /// lock also serializes their use, because a process can't initialize a module twice at the same
@@ -194,7 +193,7 @@ impl Pkcs11WrappingKey {
             return Err(failed(message));
         }
 
-        let mut wrong_pins = WRONG_PINS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wrong_pins = WRONG_PINS.lock();
         if wrong_pins.contains(record.id()) {
             return Err(wrong_pin_error());
         }

@@ -7,10 +7,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use keswick_base::log_throttle::LogThrottle;
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use crate::LookupError;
@@ -146,7 +147,7 @@ impl Name {
 
     /// Starts a lookup, unless one is running or has begun within `interval`.
     pub(crate) fn start_lookup(self: &Arc<Self>, lookup: &LookupFn, interval: Duration) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_recent = |started_at: Instant| started_at.elapsed() < interval;
         if state.is_running || state.started_at.is_some_and(is_recent) {
             return;
@@ -165,7 +166,7 @@ impl Name {
     }
 
     fn finish_lookup(&self, result: io::Result<Vec<SocketAddr>>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_running = false;
         state.duration = state
             .started_at
@@ -206,7 +207,7 @@ impl Name {
         port: u16,
         security: Security,
     ) -> Result<Vec<SocketAddr>, LookupError> {
-        let state = self.state();
+        let mut state = self.state.lock();
         let limit = state.connection_wait(security);
 
         // Wait only for the lookup that is running now. Its start time distinguishes it from a
@@ -214,7 +215,8 @@ impl Name {
         let awaited_start = state.started_at;
         let is_running =
             |state: &mut Lookups| state.is_running && state.started_at == awaited_start;
-        drop(self.threads.wait_timeout_while(state, limit, is_running));
+        self.threads.wait_while_for(&mut state, is_running, limit);
+        drop(state);
 
         self.last_addresses(port, security)
     }
@@ -222,14 +224,14 @@ impl Name {
     /// Waits a limited time for the first lookup. Returns whether the name has an address.
     pub(crate) async fn until_first_result(&self) -> bool {
         self.wait(Lookups::prefetch_wait).await;
-        !self.state().addresses.is_empty()
+        !self.state.lock().addresses.is_empty()
     }
 
     /// Waits for the running lookup, for at most the time that `limit` computes from the state.
     async fn wait(&self, limit: impl FnOnce(&Lookups) -> Duration) {
         // Subscribe under the lock, so that exactly the running lookup wakes this task.
         let (finished, limit) = {
-            let state = self.state();
+            let state = self.state.lock();
             (self.tasks.notified(), limit(&state))
         };
 
@@ -244,7 +246,7 @@ impl Name {
         port: u16,
         security: Security,
     ) -> Result<Vec<SocketAddr>, LookupError> {
-        let mut addresses = self.state().usable_addresses(security);
+        let mut addresses = self.state.lock().usable_addresses(security);
         for address in &mut addresses {
             address.set_port(port);
         }
@@ -257,7 +259,7 @@ impl Name {
 
     /// Returns why the current addresses are unknown, or `None` if the last lookup has succeeded.
     pub(crate) fn error(&self) -> Option<LookupError> {
-        let state = self.state();
+        let state = self.state.lock();
         if state.has_no_result() {
             Some(self.unfinished())
         } else {
@@ -272,7 +274,7 @@ impl Name {
     /// Describes a slow or failed lookup. Returns `None` if the last lookup was fine, or if the
     /// name has no address, which the failed connections report.
     pub(crate) fn warning(&self) -> Option<String> {
-        let state = self.state();
+        let state = self.state.lock();
         let is_overdue = state.is_running && state.time_until(SLOW_LOOKUP).is_zero();
         let is_slow = is_overdue || state.duration >= SLOW_LOOKUP;
 
@@ -292,15 +294,10 @@ impl Name {
 
     /// Returns the time since the end of the last lookup, or zero while a lookup is running.
     pub(crate) fn idle_time(&self) -> Duration {
-        let state = self.state();
+        let state = self.state.lock();
         match state.started_at {
             Some(started_at) if !state.is_running => (started_at + state.duration).elapsed(),
             _ => Duration::ZERO,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, Lookups> {
-        // Ignore poisoning: no operation leaves the value half-updated.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 
 use crate::LookupError;
 use crate::name::{LookupFn, Name, Security};
@@ -114,7 +115,7 @@ impl Resolver {
     /// Returns why the current addresses of `host` are unknown, or `None` if its last lookup has
     /// succeeded or it has had none.
     pub fn error_of(&self, host: &str) -> Option<LookupError> {
-        self.names().get(host)?.error()
+        self.names.lock().get(host)?.error()
     }
 
     /// Appends the lookup error of `host`, if there is one, to `message`, which describes a failed
@@ -129,7 +130,8 @@ impl Resolver {
     /// Describes each recent slow or failed lookup of a name whose last known addresses stay in
     /// use.
     pub fn warnings(&self) -> Vec<String> {
-        self.names()
+        self.names
+            .lock()
             .values()
             .filter(|name| name.idle_time() < WARNING_LIFETIME)
             .filter_map(|name| name.warning())
@@ -138,7 +140,7 @@ impl Resolver {
 
     /// Starts a lookup of `host`, unless one is running or has begun within `interval`.
     fn start_lookup(&self, host: &str, interval: Duration) -> Result<Arc<Name>, LookupError> {
-        let mut names = self.names();
+        let mut names = self.names.lock();
         // If the table is full, drop the name that has been idle for the longest time.
         if names.len() >= NAMES_MAX && !names.contains_key(host) {
             let longest_idle = names
@@ -158,11 +160,6 @@ impl Resolver {
         let name = entry.or_insert_with(|| Arc::new(Name::new(host)));
         name.start_lookup(&self.lookup, interval);
         Ok(Arc::clone(name))
-    }
-
-    fn names(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Name>>> {
-        // Ignore poisoning: no operation leaves the map half-updated.
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

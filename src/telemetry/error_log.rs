@@ -5,14 +5,15 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{LOG_SUBSCRIBER_QUEUE, LOG_SUBSCRIBERS_MAX};
 use keswick_base::recent_events::RecentEvents;
 use keswick_base::tasks::published::Published;
 use keswick_base::text::printable::truncate;
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
@@ -93,8 +94,7 @@ impl ErrorLog {
     }
 
     fn replace_levels(&self, update: impl FnOnce(&EffectiveLevels) -> EffectiveLevels) {
-        // Poisoning is harmless: the mutex guards no data.
-        let _writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.0.writer.lock();
         let levels = update(&self.0.levels.load());
         self.0.levels.publish(levels);
     }

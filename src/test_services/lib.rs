@@ -24,7 +24,9 @@ pub mod ports;
 pub mod server;
 pub mod wait;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::server::{FakeRequest, FakeResponse, FakeServer};
 
@@ -50,7 +52,7 @@ impl<S: Service + Default> RunningFake<S> {
     pub fn start_with_tls(tls: Option<rustls::ServerConfig>) -> Self {
         let state = Arc::new(Mutex::new(S::default()));
         let shared = Arc::clone(&state);
-        let handler = move |request: &FakeRequest| lock(&shared).respond(request);
+        let handler = move |request: &FakeRequest| shared.lock().respond(request);
         let server = match tls {
             Some(tls) => FakeServer::start_tls(tls, handler),
             None => FakeServer::start(handler),
@@ -62,7 +64,7 @@ impl<S: Service + Default> RunningFake<S> {
 impl<S> RunningFake<S> {
     /// Locks and returns the state of the service.
     pub fn state(&self) -> MutexGuard<'_, S> {
-        lock(&self.state)
+        self.state.lock()
     }
 }
 
@@ -85,8 +87,4 @@ impl WrappedSecrets {
         let (wrapping_key, secret) = self.0.get(number.parse::<usize>().ok()?)?;
         (wrapping_key == key).then_some(secret)
     }
-}
-
-fn lock<S>(state: &Mutex<S>) -> MutexGuard<'_, S> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

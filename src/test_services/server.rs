@@ -4,9 +4,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -150,7 +151,7 @@ struct InFlightGuard<'a>(&'a Mutex<Script>);
 
 impl<'a> InFlightGuard<'a> {
     fn begin(script: &'a Mutex<Script>) -> Self {
-        let mut locked = lock(script);
+        let mut locked = script.lock();
         locked.in_flight += 1;
         locked.peak_in_flight = locked.peak_in_flight.max(locked.in_flight);
         Self(script)
@@ -159,7 +160,7 @@ impl<'a> InFlightGuard<'a> {
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        lock(self.0).in_flight -= 1;
+        self.0.lock().in_flight -= 1;
     }
 }
 
@@ -261,22 +262,22 @@ impl FakeServer {
     ) {
         let filter: Arc<Filter> = Arc::new(filter);
         let faults = (0..times).map(|_| (Arc::clone(&filter), fault.clone()));
-        lock(&self.script).faults.extend(faults);
+        self.script.lock().faults.extend(faults);
     }
 
     /// Clears the queued faults.
     pub fn clear_faults(&self) {
-        lock(&self.script).faults.clear();
+        self.script.lock().faults.clear();
     }
 
     /// Returns the method, path and query of all requests so far, in order of arrival.
     pub fn log(&self) -> Vec<String> {
-        lock(&self.script).log.clone()
+        self.script.lock().log.clone()
     }
 
     /// Returns the number of entries in [`Self::log`] that begin with `start`.
     pub fn count(&self, start: &str) -> usize {
-        let script = lock(&self.script);
+        let script = self.script.lock();
         script
             .log
             .iter()
@@ -286,21 +287,19 @@ impl FakeServer {
 
     /// Returns the peak number of concurrent requests.
     pub fn peak_in_flight(&self) -> usize {
-        lock(&self.script).peak_in_flight
+        self.script.lock().peak_in_flight
     }
 
     /// Returns the number of accepted connections.
     pub fn connections(&self) -> usize {
-        lock(&self.script).connections
+        self.script.lock().connections
     }
 }
 
 impl Drop for FakeServer {
     fn drop(&mut self) {
         self.acceptor.abort();
-        let mut sockets = STOPPED_SERVER_SOCKETS
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut sockets = STOPPED_SERVER_SOCKETS.lock();
         sockets.extend(self.reservation.take());
         if sockets.len() > STOPPED_SERVER_SOCKETS_MAX {
             sockets.pop_front();
@@ -317,10 +316,6 @@ fn bind(address: SocketAddr) -> TcpSocket {
     socket
 }
 
-fn lock(script: &Mutex<Script>) -> MutexGuard<'_, Script> {
-    script.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn accept(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
@@ -330,7 +325,7 @@ async fn accept(
     // Dropping the set aborts all connection tasks.
     let mut connections = JoinSet::new();
     while let Ok((socket, _)) = listener.accept().await {
-        lock(&script).connections += 1;
+        script.lock().connections += 1;
         let (tls, handler, script) = (tls.clone(), Arc::clone(&handler), Arc::clone(&script));
         connections.spawn(async move {
             let _ = socket.set_nodelay(true);
@@ -408,7 +403,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Resettable + Unpin>(
 
 /// Logs `request`, and takes the first queued fault whose filter matches it, if any.
 fn next_fault(script: &Mutex<Script>, request: &FakeRequest) -> Option<Fault> {
-    let mut script = lock(script);
+    let mut script = script.lock();
     let question_mark = if request.query.is_empty() { "" } else { "?" };
     let line = format!(
         "{} {}{question_mark}{}",

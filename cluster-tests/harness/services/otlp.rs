@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_server::{
@@ -23,6 +23,7 @@ use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::{
     HistogramDataPoint, NumberDataPoint, number_data_point,
 };
+use parking_lot::Mutex;
 use prost::Message as _;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -204,14 +205,14 @@ impl Receiver {
     }
 
     fn record_metrics(&self, message: ExportMetricsServiceRequest) {
-        let mut metrics = self.metrics.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut metrics = self.metrics.lock();
         metrics.push(message);
     }
 
     /// Returns the values of each metrics export received from `node`, which is the `service.instance.id` or empty if
     /// there is none.
     pub(crate) fn series(&self, node: &str) -> Vec<NodeMetricValues> {
-        let metrics = self.metrics.lock().unwrap_or_else(PoisonError::into_inner);
+        let metrics = self.metrics.lock();
         let of_node = metrics
             .iter()
             .flat_map(|message| &message.resource_metrics)
@@ -236,13 +237,13 @@ impl Receiver {
     }
 
     fn record_traces(&self, message: ExportTraceServiceRequest) {
-        let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut messages = self.messages.lock();
         messages.push(message);
     }
 
     /// Returns all received trace messages, encoded and concatenated.
     pub(crate) fn raw_trace_bytes(&self) -> Vec<u8> {
-        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let messages = self.messages.lock();
         messages
             .iter()
             .flat_map(prost::Message::encode_to_vec)
@@ -251,7 +252,7 @@ impl Receiver {
 
     /// Returns all spans received so far.
     pub(crate) fn spans(&self) -> Vec<Span> {
-        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let messages = self.messages.lock();
         messages
             .iter()
             .flat_map(|message| &message.resource_spans)

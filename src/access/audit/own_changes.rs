@@ -8,11 +8,12 @@
 //! without a client had made it. The method `SERVER` distinguishes it from real requests.
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::trace::RequestTrace;
+use parking_lot::Mutex;
 
 use super::audit_log::{AuditLog, PendingWrite};
 use super::record::{Detail, RequestOutcome, RequestRecord, ResponseDelivery};
@@ -55,7 +56,7 @@ impl Default for Destination {
 impl OwnChangeRecorder {
     /// Writes the records so far and all later ones to `log`. Discards them if `log` is `None`.
     pub fn connect(&self, log: Option<&AuditLog>) {
-        let earlier = std::mem::replace(&mut *self.lock(), Destination::Known(log.cloned()));
+        let earlier = std::mem::replace(&mut *self.0.lock(), Destination::Known(log.cloned()));
         if let (Destination::Waiting(records), Some(log)) = (earlier, log) {
             records.iter().for_each(|record| log.submit(record));
         }
@@ -64,7 +65,7 @@ impl OwnChangeRecorder {
     /// Returns whether the server must postpone its own changes, because the audit log is in
     /// required mode and is unwritable.
     pub fn must_wait(&self) -> bool {
-        matches!(&*self.lock(), Destination::Known(Some(log)) if log.refuses(Instant::now()))
+        matches!(&*self.0.lock(), Destination::Known(Some(log)) if log.refuses(Instant::now()))
     }
 
     /// Writes the record of `change`.
@@ -110,7 +111,7 @@ impl OwnChangeRecorder {
             trace: RequestTrace::begin(None),
         };
 
-        match &mut *self.lock() {
+        match &mut *self.0.lock() {
             Destination::Waiting(records) => {
                 records.push(record);
                 None
@@ -118,10 +119,5 @@ impl OwnChangeRecorder {
             Destination::Known(Some(log)) => log.submit_change(&record),
             Destination::Known(None) => None,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Destination> {
-        // Ignore poisoning: no operation leaves the value half-updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

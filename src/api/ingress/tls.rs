@@ -4,8 +4,8 @@ mod client_verifier;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
@@ -18,6 +18,7 @@ use keswick_crypto::tls::certificate::{
 use keswick_crypto::tls::chain::FallbackVerifier;
 use keswick_crypto::tls::pem::{self, PemError};
 use keswick_crypto::tls::system_roots::system_roots;
+use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -239,8 +240,7 @@ impl TlsState {
     /// never reads them, and leaves that to the first call that finds no further change.
     pub(super) fn reload_if_changed(&self, is_forced: bool) -> Option<Result<Self, TlsError>> {
         let source = self.source.as_ref()?;
-        // Ignore poisoning: the worst consequence is a late reload.
-        let mut watch = source.watch.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watch = source.watch.lock();
 
         let is_changing = watch.files.take_change();
         let was_changing = std::mem::replace(&mut watch.was_changing, is_changing);

@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::system::FileVersion;
 
@@ -71,8 +72,7 @@ impl<T: Clone> Reloaded<T> {
     /// Returns the current value. Accesses the file system, so it is meant for rare events such as
     /// a new connection.
     pub fn current(&self) -> T {
-        // Ignore poisoning: the value is replaced as a whole.
-        let (files, value) = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let (files, value) = &mut *self.state.lock();
         if files.take_change() {
             match (self.read)() {
                 Ok(new_value) => *value = new_value,

@@ -1,9 +1,10 @@
 //! A fixed number of low-priority threads with a bounded queue, for computations that must not
 //! delay other requests.
 
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::background;
@@ -24,12 +25,7 @@ impl Pool {
         for _ in 0..threads {
             let jobs = Arc::clone(&jobs);
             // The lock is released before the job runs.
-            let next_job = move || {
-                jobs.lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .recv()
-                    .ok()
-            };
+            let next_job = move || jobs.lock().recv().ok();
             let work = move || {
                 while let Some(job) = next_job() {
                     job();

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use keswick_base::text::duration::display_seconds;
 use keswick_client::Client;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::output::print_stderr;
@@ -129,8 +129,7 @@ pub(crate) fn with_blocking_progress<T>(activity: &str, work: impl FnOnce() -> T
 pub(crate) fn slow_server_notices() -> impl Fn(&str) + Send + Sync {
     let noticed_at = Mutex::new(HashMap::<String, Instant>::new());
     move |server| {
-        // Ignore poisoning: no operation leaves the map half-updated.
-        let mut noticed_at = noticed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noticed_at = noticed_at.lock();
         if noticed_at
             .get(server)
             .is_none_or(|at| at.elapsed() >= NOTICE_INTERVAL)

@@ -5,9 +5,9 @@
 //! that shows progress. Activities can be nested, and share the one line.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_base::os::system;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Escape sequence that erases the current line of a terminal, and returns to its start.
 const ERASE_LINE: &str = "\r\x1b[2K";
@@ -34,8 +34,7 @@ struct Screen {
 
 impl Screen {
     fn lock() -> MutexGuard<'static, Self> {
-        // Ignore poisoning: no operation leaves the state half-updated.
-        SCREEN.lock().unwrap_or_else(PoisonError::into_inner)
+        SCREEN.lock()
     }
 
     fn erase_progress(&mut self) {

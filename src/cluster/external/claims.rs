@@ -13,12 +13,12 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_keystore::StoreError;
 use keswick_keystore::quota::RetryLater;
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::{ClaimRecord, KeyLocation, Op, Outcome, Rejection, RequestId, State};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::error::{cluster_unavailable, propose_error};
@@ -205,7 +205,7 @@ impl<R: Replica> Claims<R> {
     /// Returns when the lock on a key name may be taken over from `holder`. The first call for each
     /// holder starts the timer.
     pub(crate) fn overdue_at(&self, name: &str, holder: RequestId) -> Instant {
-        let mut sightings = self.sightings();
+        let mut sightings = self.sightings.lock();
         let since = match sightings.get(name) {
             Some(sighting) if sighting.holder == holder => sighting.since,
             _ => {
@@ -223,7 +223,8 @@ impl<R: Replica> Claims<R> {
     /// starts the takeover timer for new locks, and stops tracking released ones.
     pub(crate) fn overdue(&self) -> Vec<(String, RequestId)> {
         let state = self.replica.with_state(State::clone);
-        self.sightings()
+        self.sightings
+            .lock()
             .retain(|name, _| state.claim_record(name).is_some());
 
         let now = Instant::now();
@@ -246,12 +247,5 @@ impl<R: Replica> Claims<R> {
             Ok(true) | Err(_) => Ok(()),
             Ok(false) => Err(cluster_unavailable("this node is shutting down")),
         }
-    }
-
-    fn sightings(&self) -> MutexGuard<'_, HashMap<String, HolderFirstSeen>> {
-        // No operation leaves the map inconsistent, so a poisoned lock is harmless.
-        self.sightings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }

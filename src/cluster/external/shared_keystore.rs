@@ -20,7 +20,7 @@ mod send_probe;
 mod verification;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keswick_base::limits::KEYS_COMPARED_MAX;
@@ -33,6 +33,7 @@ use keswick_keystore::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture,
 };
 use keswick_raft::{KeystoreProbeResult, RaftHandle, SharedKeystoreChallenge};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::cluster_unavailable;
@@ -166,8 +167,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A poisoned lock is harmless, because no update leaves the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -7,9 +7,10 @@
 //! Startup can also be blocked on disk space, or on a service that unwraps the root key. The
 //! collector records those reasons too, so that the same error reports them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use keswick_crypto::at_rest::{KeyShare, RootKey, RootKeyId, ShareSetMetadata, key_share};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::unseal_progress::{NodeSealed, UnsealProgress};
@@ -221,7 +222,7 @@ impl KeyShareCollector {
     }
 
     fn keys(&self) -> MutexGuard<'_, Vec<SplitKey>> {
-        self.0.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.keys.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 //! A lost file costs no data: a backup job then keeps its copies of the affected snapshots.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
@@ -19,6 +19,7 @@ use keswick_storage::replace_file;
 use keswick_wire::backup::SnapshotContent;
 use keswick_wire::backup_job::{BackupJobStatus, BackupJobTimes};
 use keswick_wire::diagnosis::SnapshotFile;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -60,7 +61,7 @@ impl BackupRecord {
     pub async fn load(&self, data: &Path) {
         let content = tokio::fs::read(data.join(FILE)).await.unwrap_or_default();
         let stored: Stored = serde_json::from_slice(&content).unwrap_or_default();
-        lock(&self.0.stored).contents = stored.contents;
+        self.0.stored.lock().contents = stored.contents;
         self.merge_job_times(stored.jobs);
     }
 
@@ -68,10 +69,10 @@ impl BackupRecord {
     /// Never returns.
     pub async fn run(&self, raft: &RaftHandle, data: &Path) {
         let store = async {
-            let mut written = lock(&self.0.stored).clone();
+            let mut written = self.0.stored.lock().clone();
             loop {
                 self.0.changed.notified().await;
-                let current = lock(&self.0.stored).clone();
+                let current = self.0.stored.lock().clone();
                 // Don't log a failure: the storage reports a failing disk, and the next exchange
                 // causes another attempt.
                 if current != written && write(data, &current).await {
@@ -82,7 +83,7 @@ impl BackupRecord {
         let exchange = async {
             loop {
                 self.measure_disk(data).await;
-                let own = lock(&self.0.stored).jobs;
+                let own = self.0.stored.lock().jobs;
                 for times in raft.exchange_job_times(own).await {
                     self.merge_job_times(times);
                 }
@@ -96,7 +97,7 @@ impl BackupRecord {
     /// Returns the size of the disk of the data directory, and the space that a job must leave free
     /// on it. Both are 0 if they are unknown.
     pub(crate) fn disk(&self) -> (u64, u64) {
-        *lock(&self.0.disk)
+        *self.0.disk.lock()
     }
 
     async fn measure_disk(&self, data: &Path) {
@@ -106,12 +107,12 @@ impl BackupRecord {
             (bytes, DiskBudget::of(&data).snapshot_warning_bytes())
         };
         let disk = task::spawn_blocking(measure).await.unwrap_or_default();
-        *lock(&self.0.disk) = disk;
+        *self.0.disk.lock() = disk;
     }
 
     /// Records the `times` of a job that has called this node.
     pub(crate) fn add_job(&self, times: BackupJobTimes) {
-        let before = lock(&self.0.stored).jobs;
+        let before = self.0.stored.lock().jobs;
         if is_urgent(before, self.merge_job_times(times)) {
             self.0.job_reported.notify_one();
         }
@@ -119,7 +120,7 @@ impl BackupRecord {
 
     /// Combines `other` with this node's times, and returns the result.
     pub(crate) fn merge_job_times(&self, other: BackupJobTimes) -> BackupJobTimes {
-        let jobs = &mut lock(&self.0.stored).jobs;
+        let jobs = &mut self.0.stored.lock().jobs;
         let before = std::mem::replace(jobs, merged(*jobs, other, Timestamp::now().seconds));
         if is_urgent(before, *jobs) {
             self.0.changed.notify_one();
@@ -134,7 +135,7 @@ impl BackupRecord {
         silence_max: Duration,
         is_job_allowed: impl FnOnce() -> bool,
     ) -> BackupJobStatus {
-        let times = lock(&self.0.stored).jobs;
+        let times = self.0.stored.lock().jobs;
         let mut status = status_at(times, Timestamp::now().seconds, silence_max.as_secs());
         status.is_overdue = status.is_overdue && is_job_allowed();
         status
@@ -147,7 +148,7 @@ impl BackupRecord {
         digest: RestoredDigest,
         superseded_at: Option<i64>,
     ) {
-        let contents = &mut lock(&self.0.stored).contents;
+        let contents = &mut self.0.stored.lock().contents;
         let position = contents.iter().position(|content| content.file == file);
         let former = position.map(|position| contents.remove(position));
 
@@ -163,17 +164,12 @@ impl BackupRecord {
 
     /// Returns the contents of the `listed` files and of recent ones, and forgets the others.
     pub(crate) fn contents(&self, listed: &[SnapshotFile]) -> Vec<SnapshotContent> {
-        let contents = &mut lock(&self.0.stored).contents;
+        let contents = &mut self.0.stored.lock().contents;
         let recent = contents.split_off(contents.len().saturating_sub(RECENT_CONTENTS));
         contents.retain(|content| listed.iter().any(|file| file.name == content.file));
         contents.extend(recent);
         contents.clone()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Ignore poisoning: any part of the record is valid by itself.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Writes the file in `data`. Returns whether that has succeeded.

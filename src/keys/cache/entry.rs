@@ -1,12 +1,13 @@
 //! One cached key.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::versions::StoredKey;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::handle::LoadError;
 
@@ -112,10 +113,7 @@ impl CachedKey {
 
     /// Locks the latest confirmation of this copy.
     pub(super) fn confirmation(&self) -> MutexGuard<'_, Option<Confirmation>> {
-        // Poisoning is harmless, because the value is always replaced as a whole.
-        self.confirmation
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.confirmation.lock()
     }
 
     pub(super) fn generation(&self) -> u64 {

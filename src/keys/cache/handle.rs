@@ -10,8 +10,8 @@ mod failed_deletions;
 mod loads;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::limits::CACHED_KEYS_MAX;
@@ -21,6 +21,7 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::{Change, ChangeOutcome, KeyCommand, RestoreMode};
 use keswick_keystore::recent_uses::UnreportedKeyUses;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::counter::Counter;
@@ -366,11 +367,7 @@ impl KeyCache {
     }
 
     fn offline_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        // Poisoning is harmless, because the value is always replaced as a whole.
-        self.shared
-            .offline_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.offline_until.lock()
     }
 
     /// Returns the gateway from which keys are loaded.
@@ -396,12 +393,7 @@ impl KeyCache {
     }
 
     fn lock_loads(&self) -> MutexGuard<'_, InFlightLoads> {
-        // Poisoning is harmless: the lock covers only a few map operations, none of which can leave
-        // a partial change.
-        self.shared
-            .loads
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.loads.lock()
     }
 }
 

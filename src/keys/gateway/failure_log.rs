@@ -6,10 +6,10 @@
 //! each at every periodic status probe.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_keystore::StoreError;
 use keswick_keystore::unavailable::is_node_starting;
+use parking_lot::Mutex;
 
 use super::handle::{KeystoreHandle, StoreStatus};
 
@@ -48,7 +48,7 @@ pub(super) enum Summary {
 impl FailureLog {
     /// Counts a failed request. Returns `true` if it is the first of a series and should be logged.
     pub(super) fn record(&self, cause: &str) -> bool {
-        let mut current = self.lock_series();
+        let mut current = self.series.lock();
         match &mut *current {
             None => {
                 *current = Some(FailureSeries {
@@ -75,7 +75,7 @@ impl FailureLog {
     /// If none have failed, the failure series ends. It continues while the keystore is offline
     /// (`is_offline`), because there may simply have been no requests.
     pub(super) fn summarize(&self, is_offline: bool) -> Summary {
-        let mut current = self.lock_series();
+        let mut current = self.series.lock();
         let Some(series) = &mut *current else {
             return Summary::Nothing;
         };
@@ -96,12 +96,7 @@ impl FailureLog {
     /// Ends the series of failures because the keystore is online again. Returns the number of
     /// failed requests.
     pub(super) fn end(&self) -> u64 {
-        self.lock_series().take().map_or(0, |series| series.total)
-    }
-
-    fn lock_series(&self) -> MutexGuard<'_, Option<FailureSeries>> {
-        // Ignore poisoning: no update can be left half-done.
-        self.series.lock().unwrap_or_else(PoisonError::into_inner)
+        self.series.lock().take().map_or(0, |series| series.total)
     }
 }
 

@@ -6,7 +6,7 @@
 //! keys at once.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keswick_base::limits::STORE_CALL_TIMEOUT;
@@ -17,6 +17,7 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_http_client::CircuitView;
 use keswick_keystore::migration::MigrationView;
 use keswick_keystore::{Extension, KeyStore, StoreDescription, StoreError};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -370,7 +371,7 @@ impl KeystoreHandle {
     /// Increments the generation number without replacing the keystore. This makes caches reload
     /// their keys, which may no longer exist.
     pub fn start_new_generation(&self) {
-        let _writer = self.lock_writer();
+        let _writer = self.shared.writer.lock();
         let current = self.current();
         // Mark the old generation as closed, so that dropping it doesn't close the keystore, which
         // stays in use.
@@ -380,7 +381,7 @@ impl KeystoreHandle {
 
     /// Replaces the keystore. Only the gateway actor calls this.
     pub(super) fn replace(&self, store: Arc<dyn KeyStore>) {
-        let _writer = self.lock_writer();
+        let _writer = self.shared.writer.lock();
         if Arc::ptr_eq(&store, &self.shared.current.load().store) {
             // Replacing a keystore with itself would close it.
             return;
@@ -389,14 +390,6 @@ impl KeystoreHandle {
         // The new keystore starts without recorded failures, and counts as online.
         self.publish_store(store, Arc::default());
         self.shared.offline_since.send_replace(None);
-    }
-
-    fn lock_writer(&self) -> MutexGuard<'_, ()> {
-        // Ignore poisoning: the mutex guards no data.
-        self.shared
-            .writer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn publish_store(&self, store: Arc<dyn KeyStore>, health: Arc<Health>) {

@@ -1,6 +1,5 @@
 //! Tracks the health of a keystore, based on ordinary calls and status probes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::name::{KeyName, OwnedKeyName};
@@ -9,6 +8,7 @@ use keswick_keystore::StoreError;
 use keswick_keystore::command::{Change, Deleted};
 use keswick_keystore::unavailable::is_cluster_outage;
 use keswick_telemetry::metrics::histogram::{Histogram, HistogramView, LATENCY};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Kind of keystore call. Used as a metric label.
@@ -202,7 +202,7 @@ impl Health {
             Err(error) => CallOutcome::of(error),
         };
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match result {
             Ok(_) => state.record_success(operation, time),
             // An ordinary negative result, such as "not found", shows that the keystore works.
@@ -217,7 +217,7 @@ impl Health {
     /// Remembers the name of a successfully read key, so that probes can use it to test the
     /// keystore. Clears the name if that key no longer exists.
     pub(super) fn record_key_read<T>(&self, name: KeyName<'_>, result: &Result<T, StoreError>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_sample = state.sample.as_ref().map(OwnedKeyName::borrowed) == Some(name);
         match result {
             Ok(_) if !is_sample => state.sample = Some(name.into()),
@@ -230,12 +230,13 @@ impl Health {
 
     /// Returns the name of the most recently read key, which probes read to test the keystore.
     pub(super) fn probe_key(&self) -> Option<OwnedKeyName> {
-        self.state().sample.clone()
+        self.state.lock().sample.clone()
     }
 
     /// Returns whether the keystore is reachable but has been responding with errors.
     pub(super) fn is_refusing(&self) -> bool {
-        self.state()
+        self.state
+            .lock()
             .failure
             .as_ref()
             .is_some_and(|failure| failure.outcome == CallOutcome::Failed)
@@ -243,7 +244,7 @@ impl Health {
 
     /// Returns the current health.
     pub(super) fn view(&self) -> HealthView {
-        let state = self.state();
+        let state = self.state.lock();
         HealthView {
             failure: state.failure.as_ref().map(|failure| Failure {
                 outcome: failure.outcome,
@@ -254,11 +255,6 @@ impl Health {
             last_success: state.last_success.map(|at| at.elapsed()),
             latency: state.latency,
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, HealthState> {
-        // Ignore poisoning: no update can be left half-done.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

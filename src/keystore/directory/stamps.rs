@@ -7,10 +7,10 @@
 use std::collections::HashMap;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_base::limits::CACHED_KEYS_MAX;
 use keswick_base::os::system;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, Stat, fstat, statat};
 use rustix::io::Errno;
 
@@ -67,8 +67,7 @@ impl Stamps {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no operation leaves the state inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

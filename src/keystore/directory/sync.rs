@@ -3,9 +3,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use keswick_base::os::system;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::fd::AsFd;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
@@ -39,7 +39,7 @@ impl DirectorySyncer {
     /// Callers that arrive during an fsync wait and share the next one, because the running fsync
     /// may have started before their change.
     pub(super) fn sync(&self, fsync: impl FnOnce() -> Result<(), Errno>) -> Result<(), Errno> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // Only an fsync that starts after this point is certain to cover the caller's changes.
         let next_number = state.started + 1;
 
@@ -54,16 +54,13 @@ impl DirectorySyncer {
                 return self.run(state, fsync);
             }
 
-            state = self
-                .ended
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.ended.wait(&mut state);
         }
     }
 
     /// Returns the error of the failed fsync, or `None` if none has failed.
     pub(super) fn failure(&self) -> Option<Errno> {
-        self.state().failure
+        self.state.lock().failure
     }
 
     /// Runs the next fsync without holding the lock, records its result, and wakes the waiting
@@ -80,7 +77,7 @@ impl DirectorySyncer {
 
         let result = fsync();
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_running = false;
         match result {
             Ok(()) => state.completed = number,
@@ -90,15 +87,10 @@ impl DirectorySyncer {
         result
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no panic can leave the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the number of successful fsync calls.
     #[cfg(test)]
     pub(super) fn completed(&self) -> u64 {
-        self.state().completed
+        self.state.lock().completed
     }
 }
 

@@ -437,7 +437,7 @@ fn without_fsync_support_the_directory_is_read_only() {
 #[test]
 fn a_key_that_is_created_without_hard_links_is_not_read_half_written() {
     let (_root, directory) = directory();
-    let write_lock = directory.in_place.write().expect("not poisoned");
+    let write_lock = directory.in_place.write();
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| directory.get("key"));
         let path = directory.path.join("key");

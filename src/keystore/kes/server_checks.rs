@@ -5,12 +5,12 @@
 //! cluster is reported as a problem, unless all servers have moved to the same new cluster.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::tasks::task;
 use keswick_http_client::{RemoteError, RemoteResponse, origin};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::KesStore;
@@ -72,7 +72,7 @@ impl KesStore {
 
     /// Runs [`Self::check_servers`] in the background, unless that has just been done.
     pub(super) fn start_server_checks_if_due(&self) {
-        let mut results = self.results();
+        let mut results = self.shared.checks.0.lock();
         if results
             .began
             .is_none_or(|at| at.elapsed() >= CHECK_INTERVAL_MIN)
@@ -131,7 +131,7 @@ impl KesStore {
         let check = Check::new(began, &server, &result);
         let cluster_id = check.cluster_id.clone();
 
-        let latest = &mut self.results().latest;
+        let latest = &mut self.shared.checks.0.lock().latest;
         let previous = latest.get(&index);
         // Keep the result of the check that began last. A check that has timed out can end after a
         // later one.
@@ -174,7 +174,7 @@ impl KesStore {
             return BTreeMap::new();
         }
 
-        let latest = &self.results().latest;
+        let latest = &self.shared.checks.0.lock().latest;
         self.shared
             .client
             .addresses()
@@ -200,7 +200,7 @@ impl KesStore {
 
     /// Returns what the latest check has shown about the server at `index`.
     pub(super) fn readiness_of_member(&self, index: usize) -> Readiness {
-        let latest = &self.results().latest;
+        let latest = &self.shared.checks.0.lock().latest;
         let Some(check) = latest.get(&index) else {
             return Readiness::NoKnownMember;
         };
@@ -215,14 +215,5 @@ impl KesStore {
         } else {
             Readiness::NotReady
         }
-    }
-
-    fn results(&self) -> MutexGuard<'_, Results> {
-        // Ignore poisoning: each result is replaced as a whole.
-        self.shared
-            .checks
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }

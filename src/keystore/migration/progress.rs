@@ -3,10 +3,9 @@
 //! Keys are copied in *rounds*, each of which compares all keys of the old and the new keystore.
 //! The copying task records its counts here, and status requests read them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use keswick_state_machine::RequestId;
 use keswick_wire::migration::SkippedEntries;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::conflict::ReconcileOutcome;
 use crate::quota::QuotaWaiter;
@@ -43,14 +42,14 @@ pub struct CopyState {
 impl CopyProgress {
     /// Returns the current progress, or `None` if there is nothing to report.
     pub fn get(&self) -> Option<CopyState> {
-        let state = self.state().clone();
+        let state = self.state.lock().clone();
         state.id.is_some().then_some(state)
     }
 
     /// Resets the progress for a new copying round of the migration `id`. The previous round's
     /// error message is kept if it belongs to the same migration.
     pub fn begin(&self, id: RequestId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let problem = if state.id == Some(id) {
             std::mem::take(&mut state.problem)
         } else {
@@ -68,7 +67,7 @@ impl CopyProgress {
     ///
     /// If this node has copied for `current`, [`Self::get`] keeps reporting the skipped entries.
     pub fn end(&self, current: Option<RequestId>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let previous = std::mem::take(&mut *state);
         if previous.id == current {
             state.id = current;
@@ -84,7 +83,7 @@ impl CopyProgress {
 
     /// Records the `outcome` of comparing the key `name`.
     pub(super) fn count(&self, name: &str, outcome: ReconcileOutcome) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.seen += 1;
         state.copied += u64::from(outcome == ReconcileOutcome::Copied);
         if let ReconcileOutcome::Skipped(reason) = outcome {
@@ -95,7 +94,7 @@ impl CopyProgress {
     /// Counts the key `name` as seen, and records that it can't be copied. Returns false if the
     /// name is left out, because the list of reported names is full.
     pub(crate) fn record_failed_key(&self, name: &str) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.seen += 1;
 
         let has_room = state.conflicts.len() < REPORTED_CONFLICTS_MAX;
@@ -107,11 +106,10 @@ impl CopyProgress {
 
     /// Records why a copying round didn't finish. An empty string clears the problem.
     pub fn record_problem(&self, problem: String) {
-        self.state().problem = problem;
+        self.state.lock().problem = problem;
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, CopyState> {
-        // Ignore poisoning: no operation leaves the state half-updated.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

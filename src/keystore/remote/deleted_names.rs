@@ -4,9 +4,9 @@
 //! that the key was deleted, and whether the name has been reused since.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum time for which a keystore replica may still return a deleted key. During this time, that
@@ -44,14 +44,9 @@ fn is_recent(deleted_at: Instant) -> bool {
 }
 
 impl RecentlyDeletedNames {
-    fn deletions(&self) -> MutexGuard<'_, Deletions> {
-        // Ignore poisoning: each change is a single assignment.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that the key `name` was deleted now.
     pub fn add(&self, name: &str) {
-        let mut deletions = self.deletions();
+        let mut deletions = self.0.lock();
         if deletions.named.len() >= DELETED_NAMES_MAX {
             deletions
                 .named
@@ -67,12 +62,12 @@ impl RecentlyDeletedNames {
 
     /// Records that a key with an unknown name was just deleted.
     pub fn add_unnamed(&self) {
-        self.deletions().unnamed = Some(Instant::now());
+        self.0.lock().unnamed = Some(Instant::now());
     }
 
     /// Returns whether the key `name` was recently deleted.
     pub fn find(&self, name: &str) -> WasDeleted {
-        let deletions = self.deletions();
+        let deletions = self.0.lock();
         let is_named = deletions.named.get(name).copied().is_some_and(is_recent);
         if is_named {
             WasDeleted::Yes

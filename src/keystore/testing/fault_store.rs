@@ -1,12 +1,13 @@
 //! Test keystore that counts its calls and can be made to fail or hang.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_http_client::{CircuitView, RemoteError};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -134,25 +135,19 @@ impl FaultStore {
 
     /// Hides the key `name` from listings until `lag` has elapsed.
     pub fn hide_from_listings(&self, name: &str, lag: Duration) {
-        let mut listing_faults = self.listing_faults();
+        let mut listing_faults = self.listing_faults.lock();
         listing_faults.hidden_name = Some((name.to_owned(), Instant::now() + lag));
         listing_faults.lag = listing_faults.lag.max(lag);
     }
 
     /// Sets the listing lag that the keystore reports.
     pub fn set_lag(&self, lag: Duration) {
-        self.listing_faults().lag = lag;
+        self.listing_faults.lock().lag = lag;
     }
 
     /// Adds `name` to listings, whether or not the key exists.
     pub fn add_to_listings(&self, name: &str) {
-        self.listing_faults().phantom_name = Some(name.to_owned());
-    }
-
-    fn listing_faults(&self) -> MutexGuard<'_, ListingFaults> {
-        self.listing_faults
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.listing_faults.lock().phantom_name = Some(name.to_owned());
     }
 
     /// Returns the number of calls of `operation`.
@@ -211,7 +206,7 @@ impl KeyStore for FaultStore {
 
     fn properties(&self) -> KeystoreGuarantees {
         KeystoreGuarantees {
-            listing_lag: self.listing_faults().lag,
+            listing_lag: self.listing_faults.lock().lag,
             ..self.inner.properties()
         }
     }
@@ -243,7 +238,7 @@ impl KeyStore for FaultStore {
         let listing = async move {
             self.check_read(None)?;
             let mut page = self.inner.list(prefix, start, limit).await?;
-            let listing_faults = self.listing_faults();
+            let listing_faults = self.listing_faults.lock();
             if let Some((name, until)) = &listing_faults.hidden_name
                 && Instant::now() < *until
             {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
@@ -12,6 +11,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_http_client::CircuitView;
 use keswick_state_machine::AliasTarget;
+use parking_lot::Mutex;
 
 use crate::command::{Change, ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
@@ -66,7 +66,7 @@ impl MemoryStore {
         if !self.ignores_case {
             return name.to_owned();
         }
-        let entries = self.entries();
+        let entries = self.entries.lock();
         entries
             .keys()
             .find(|stored_name| stored_name.eq_ignore_ascii_case(name))
@@ -76,17 +76,12 @@ impl MemoryStore {
 
     /// Returns the number of entries, including internal metadata entries.
     pub fn entry_count(&self) -> usize {
-        self.entries().len()
-    }
-
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<String, StoredKey>> {
-        // Ignore poisoning: no operation leaves the map inconsistent.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().len()
     }
 
     fn insert(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
         let name = self.stored_spelling(name);
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         if entries.contains_key(&name) {
             return Err(StoreError::Exists);
         }
@@ -96,7 +91,7 @@ impl MemoryStore {
 
     fn add_version(&self, name: KeyName<'_>, value: SecretBytes) -> Result<u32, StoreError> {
         let name = self.stored_spelling(name);
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let key = entries.get_mut(&name).ok_or(StoreError::NotFound)?;
         let latest = key.later.last().map_or(FIRST_VERSION, |last| last.number);
         let number = latest.saturating_add(1);
@@ -115,7 +110,7 @@ impl MemoryStore {
 
     fn page(&self, prefix: &str, start: Option<&str>, limit: usize) -> Page {
         let first = start.map_or(prefix, |start| start.max(prefix));
-        let entries = self.entries();
+        let entries = self.entries.lock();
         let names = entries
             .range::<str, _>((Bound::Included(first), Bound::Unbounded))
             .map(|(name, _)| name)
@@ -164,7 +159,7 @@ impl KeyStore for MemoryStore {
         let create = |name, value| async move { self.insert(name, value) };
         let delete = |name| async move {
             let name = self.stored_spelling(name);
-            let removed = self.entries().remove(&name);
+            let removed = self.entries.lock().remove(&name);
             removed.map(drop).ok_or(StoreError::NotFound)
         };
         command.create_or_delete(self, create, delete)
@@ -173,7 +168,7 @@ impl KeyStore for MemoryStore {
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         Box::pin(async move {
             let name = self.stored_spelling(name);
-            let entries = self.entries();
+            let entries = self.entries.lock();
             let key = entries.get(&name);
             key.map(|key| key.value.clone()).ok_or(StoreError::NotFound)
         })
@@ -221,7 +216,7 @@ impl VersionedStore for MemoryStore {
     fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
         Box::pin(async move {
             let name = self.stored_spelling(name);
-            let key = self.entries().get(&name).cloned();
+            let key = self.entries.lock().get(&name).cloned();
             key.ok_or(StoreError::NotFound)
         })
     }

@@ -9,7 +9,7 @@
 //! new root key first, a member that lacks this key would reject the certificate. The node
 //! therefore keeps its previous CA until those members have loaded the key.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::secret::Key256;
@@ -17,6 +17,7 @@ use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_raft::{MemberRootKeys, NodeAuthorities, RaftHandle, StartError};
 use keswick_state_machine::State;
+use parking_lot::Mutex;
 
 use crate::secrets::join_secrets::JoinSecrets;
 
@@ -74,7 +75,7 @@ impl CertificateIssuer {
         let seeds = join_secrets.authority_seeds(keyring);
         let root_key = keyring.preferred().id();
 
-        let is_changed = self.current().seed.as_ref() != seeds.first();
+        let is_changed = self.current.lock().seed.as_ref() != seeds.first();
         let members_lacking_key = if is_changed && join_secrets.prefers_root_key() {
             self.members_without(root_key, &[]).await
         } else {
@@ -94,7 +95,7 @@ impl CertificateIssuer {
     ///
     /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
     pub(super) fn apply(self: &Arc<Self>, plan: &Arc<AuthorityPlan>) -> Result<(), StartError> {
-        let mut current = self.current();
+        let mut current = self.current.lock();
         let mut seeds = plan.seeds.clone();
         let position_of_current = seeds
             .iter()
@@ -146,7 +147,7 @@ impl CertificateIssuer {
                     .await
             };
 
-            let mut current = self.current();
+            let mut current = self.current.lock();
             let is_still_postponed = current
                 .postponed
                 .as_ref()
@@ -199,9 +200,5 @@ impl CertificateIssuer {
             .filter(lacks_key)
             .map(|member| member.name)
             .collect()
-    }
-
-    fn current(&self) -> MutexGuard<'_, IssuerState> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -27,6 +27,7 @@ use keswick_crypto::at_rest::node_key::{NodeKey, NodeKeyError, encrypt_for, poss
 use keswick_crypto::at_rest::{Keyring, RootKeyId, ShareTransportKey};
 use keswick_raft::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
 use keswick_storage::{DirError, NodeId, replace_file};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use zeroize::Zeroizing;
 
@@ -182,7 +183,7 @@ pub(crate) fn key_share_handler(
         let name = &member.name;
         let address = &member.cluster_address;
         let count = shares.len();
-        let mut last_requests = last_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_requests = last_requests.lock();
         let last = last_requests.insert((name.clone(), id, count), Instant::now());
         if last.is_none_or(|last| last.elapsed() >= LOG_REPEAT_INTERVAL) {
             tracing::info!("gave {count} shares of root key {id} to member '{name}' ({address})");

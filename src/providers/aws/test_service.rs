@@ -2,13 +2,14 @@
 //! verifies every signature.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use keswick_base::secret::SecretString;
 use keswick_test_services::limits::{Delay, Quota};
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -61,12 +62,12 @@ impl FakeAws {
     pub(super) fn start() -> Self {
         let state = Arc::new(Mutex::new(State::default()));
         let shared = Arc::clone(&state);
-        let server = FakeServer::start(move |request| lock(&shared).handle_request(request));
+        let server = FakeServer::start(move |request| shared.lock().handle_request(request));
         Self { server, state }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(super) fn settings(&self) -> AwsSettings {
@@ -107,10 +108,6 @@ pub(super) fn is_for(operation: &'static str) -> impl Fn(&FakeRequest) -> bool +
 /// Builds an error response of the service.
 pub(super) fn error(status: u16, code: &str, message: &str) -> FakeResponse {
     FakeResponse::json(status, &json!({ "__type": code, "Message": message }))
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl State {

@@ -3,10 +3,11 @@
 //! Until a key is purged, anyone with the Azure permission can recover it. Only deleted secrets are
 //! purged, so a key that is recreated in the meantime is safe.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::name::{KeyName, is_metadata_entry};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -69,7 +70,7 @@ impl Purges {
             return;
         };
 
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         // Remove the finished tasks.
         while tasks.try_join_next().is_some() {}
         if tasks.len() >= AZURE_PURGES_MAX {
@@ -83,7 +84,7 @@ impl Purges {
 
     /// Aborts the remaining purges and logs a warning if there are any.
     pub(super) fn abort_remaining(&self) {
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.lock();
         // Remove the finished tasks.
         while tasks.try_join_next().is_some() {}
         if !tasks.is_empty() {
@@ -96,10 +97,6 @@ impl Purges {
         }
 
         tasks.abort_all();
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

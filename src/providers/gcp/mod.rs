@@ -19,7 +19,6 @@ mod wrapping_key;
 
 use std::collections::HashSet;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::Method;
@@ -32,6 +31,7 @@ use keswick_keystore::remote::{
     IntoStoreError as _, RemoteStore, all_pages, resolve_uncertain_create,
 };
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use api::{Api, STORE, error_from_response, failed};
@@ -167,13 +167,6 @@ impl GcpStore {
         response.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
     }
 
-    fn unfinished(&self) -> MutexGuard<'_, HashSet<String>> {
-        // Ignore poisoning: each change is a single call.
-        self.unfinished
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Continues a create whose secret already exists. Reports an existing key only if the secret
     /// has a version. `is_own` is true if this process may have created the secret.
     async fn create_in_existing_secret(
@@ -202,7 +195,7 @@ impl GcpStore {
                 Err(error) if is_own || error.is_transient() => return Err(error),
                 // The secret has a version, or it belongs to another client and can't be read.
                 Ok(_) | Err(_) => {
-                    self.unfinished().remove(name.as_str());
+                    self.unfinished.lock().remove(name.as_str());
                     return Err(StoreError::Exists);
                 }
             }
@@ -223,7 +216,7 @@ impl GcpStore {
     ) -> Result<(), StoreError> {
         let result = self.add_first_version(name, value, origin).await;
 
-        let mut unfinished = self.unfinished();
+        let mut unfinished = self.unfinished.lock();
         if result.as_ref().is_err_and(StoreError::is_transient) {
             // Bound the memory. A dropped name only makes its create wait for `ABANDONED_AFTER`.
             if unfinished.len() >= UNFINISHED_NAMES_MAX {
@@ -344,7 +337,7 @@ impl RemoteStore for GcpStore {
                 // An earlier attempt of this request may have created the secret and lost the
                 // response.
                 let is_own =
-                    response.may_have_been_done || self.unfinished().contains(name.as_str());
+                    response.may_have_been_done || self.unfinished.lock().contains(name.as_str());
                 self.create_in_existing_secret(name, &value, is_own).await
             }
             _ if String::from_utf8_lossy(&response.body).contains("gcp.resourceLocations") => {

@@ -1,12 +1,13 @@
 //! Opens the GCP keystore and validates its settings, so that configuration errors surface at
 //! startup.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
 use keswick_http_client::{ClientSettings, HttpClient, Request, Session};
 use keswick_keystore::rest::{self, RestOpenError};
+use parking_lot::Mutex;
 use reqwest::Url;
 
 use super::api::{Api, STORE, error_from_response};

@@ -3,10 +3,11 @@
 //! Only needed for servers that don't report their [replication progress](super::progress). Servers
 //! that do can forward the request themselves.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use http::Method;
 use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, Token};
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 
 use super::api::{Api, health_request, in_namespace, with_token};
@@ -62,8 +63,7 @@ impl UnusableAddress {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(String, String)>> {
-        // Ignore poisoning: the value is only ever replaced as a whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

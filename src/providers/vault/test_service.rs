@@ -5,12 +5,13 @@
 //! is a second server on the same state, which serves reads from `State::stale_entries`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::vault::{VaultAuthMethod, VaultConfig, VaultStore};
@@ -120,7 +121,7 @@ impl FakeVault {
             may_update: true,
         }));
         let shared = Arc::clone(&state);
-        let server = FakeServer::start(move |request| lock(&shared).respond(request));
+        let server = FakeServer::start(move |request| shared.lock().respond(request));
         Self { server, state }
     }
 
@@ -130,11 +131,11 @@ impl FakeVault {
         self.state().reports_index = reports_index;
         self.state().leader = Some(self.server.url());
         let shared = Arc::clone(&self.state);
-        FakeServer::start(move |request| lock(&shared).respond_as_standby(request))
+        FakeServer::start(move |request| shared.lock().respond_as_standby(request))
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Returns settings for the K/V engine of the given version.
@@ -163,10 +164,6 @@ impl FakeVault {
             .await
             .unwrap_or_else(|error| panic!("{error}"))
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn error(status: u16, message: &str) -> FakeResponse {

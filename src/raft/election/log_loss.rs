@@ -7,10 +7,11 @@
 //! exist only on its own disk.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_storage::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::election::Elections;
@@ -33,16 +34,11 @@ impl LogLossTracker {
     /// Records that `node` has lost entries in `term`. Returns whether this is the first report in
     /// that term.
     pub(crate) fn record(&self, node: NodeId, term: u64) -> bool {
-        let is_new = self.terms().insert(node, term) != Some(term);
+        let is_new = self.terms.lock().insert(node, term) != Some(term);
         if is_new {
             self.loss_detected.notify_one();
         }
         is_new
-    }
-
-    fn terms(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
-        // Ignore poisoning: each change is a single insertion.
-        self.terms.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the voters that can safely take over leadership. A candidate must have lost no
@@ -52,7 +48,7 @@ impl LogLossTracker {
     /// Returns an empty list if no member has lost entries, or if the candidates and this node are
     /// not yet a majority.
     fn transfer_candidates(&self, view: &ClusterView, last_index: u64) -> Vec<MemberView> {
-        let terms = self.terms();
+        let terms = self.terms.lock();
         let has_lost_entries = |member: &MemberView| terms.get(&member.id) == Some(&view.term);
         if !view.is_leader() || !view.members.iter().any(has_lost_entries) {
             return Vec::new();

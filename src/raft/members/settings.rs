@@ -10,12 +10,13 @@
 //!   time that this member has configured.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_crypto::at_rest::Epoch;
 use keswick_storage::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::records::MemberRecorder;
 use crate::limits::DESCRIBE_TIMEOUT;
@@ -76,8 +77,7 @@ impl LastReports {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, LastReport>> {
-        // Ignore poisoning: no operation leaves the map half-updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -11,12 +11,12 @@
 //! least as old as that checkpoint.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::{State, VersionChanges};
 use keswick_storage::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::members::Members;
@@ -66,8 +66,7 @@ impl Checkpoints {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, Progress)>> {
-        // Ignore poisoning: no operation leaves the list half-updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

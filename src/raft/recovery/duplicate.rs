@@ -14,11 +14,12 @@
 //!   former member could otherwise stop a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_state_machine::Proposal;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -66,7 +67,7 @@ impl DuplicateClusters {
 /// Records that `name` was seen just now. Ignores a new name if the map is full, because other
 /// nodes supply the names.
 fn insert(names: &Mutex<BTreeMap<String, Instant>>, name: &str) {
-    let mut names = lock(names);
+    let mut names = names.lock();
     if names.len() < CLUSTER_NODES_MAX || names.contains_key(name) {
         names.insert(name.to_owned(), Instant::now());
     }
@@ -74,14 +75,9 @@ fn insert(names: &Mutex<BTreeMap<String, Instant>>, name: &str) {
 
 /// Drops the names that were last seen more than [`DUPLICATE_EXPIRY`] ago, and returns the rest.
 fn recent(names: &Mutex<BTreeMap<String, Instant>>) -> BTreeSet<String> {
-    let mut names = lock(names);
+    let mut names = names.lock();
     names.retain(|_, seen_at| seen_at.elapsed() < DUPLICATE_EXPIRY);
     names.keys().cloned().collect()
-}
-
-fn lock(names: &Mutex<BTreeMap<String, Instant>>) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-    // Ignore poisoning: no operation leaves the map half-updated.
-    names.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Recovery {

@@ -9,10 +9,10 @@
 //! cluster without it. An excluded node rejects every leader for good.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_storage::{Contradiction, Vote};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -88,7 +88,7 @@ impl LeaderRejectionTracker {
     /// Starts rejecting the leader identified by `vote`, whose name is `leader`, and stops this
     /// node from campaigning against it. Does nothing if that leader is already rejected.
     pub(crate) fn reject(&self, vote: Vote, leader: String, contradiction: Contradiction) {
-        let mut rejected_leader = self.rejected_leader();
+        let mut rejected_leader = self.rejected_leader.lock();
         if rejected_leader
             .as_ref()
             .is_some_and(|rejected| rejected.vote == vote)
@@ -137,7 +137,7 @@ impl LeaderRejectionTracker {
             return;
         }
 
-        let mut rejected_leader = self.rejected_leader();
+        let mut rejected_leader = self.rejected_leader.lock();
         if rejected_leader
             .as_ref()
             .is_some_and(|rejected| *vote <= rejected.vote)
@@ -171,7 +171,7 @@ impl LeaderRejectionTracker {
             return Err(ClusterError::Excluded);
         }
 
-        match &mut *self.rejected_leader() {
+        match &mut *self.rejected_leader.lock() {
             Some(rejected_leader) if rejected_leader.vote == *vote => {
                 if rejected_leader.logged_at.elapsed() >= LOG_INTERVAL {
                     rejected_leader.log_rejection();
@@ -202,16 +202,9 @@ impl LeaderRejectionTracker {
             return Err(ClusterError::Excluded);
         }
 
-        match &*self.rejected_leader() {
+        match &*self.rejected_leader.lock() {
             Some(rejected_leader) => Err(rejected_leader.error()),
             None => Ok(()),
         }
-    }
-
-    fn rejected_leader(&self) -> MutexGuard<'_, Option<RejectedLeader>> {
-        // Ignore poisoning: no operation leaves the value half-updated.
-        self.rejected_leader
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }

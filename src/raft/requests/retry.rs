@@ -1,9 +1,10 @@
 //! Decides when, and for how long, failed cluster requests are retried.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::FORWARD_RETRY_PAUSE;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -44,7 +45,7 @@ impl LeaderRetryPolicy {
 
     /// Resets the failure tracking. Called after a leader has handled a request.
     pub(crate) fn reset_failures(&self) {
-        *self.failures() = LeaderOutageTracker::default();
+        *self.0.failures.lock() = LeaderOutageTracker::default();
     }
 
     /// Waits until a request that failed with `error` is worth retrying. Also records a failure to
@@ -77,7 +78,7 @@ impl LeaderRetryPolicy {
             let silence = self.0.elections.time_since_leader_contact();
             // `record` adds this failure to the current series, and returns whether that is long.
             let is_long_outage =
-                !is_reached && self.failures().record(term, silence, Instant::now());
+                !is_reached && self.0.failures.lock().record(term, silence, Instant::now());
             if is_long_outage {
                 return Err(error);
             }
@@ -88,14 +89,6 @@ impl LeaderRetryPolicy {
         } else {
             Err(error)
         }
-    }
-
-    fn failures(&self) -> MutexGuard<'_, LeaderOutageTracker> {
-        // Ignore poisoning: no operation leaves the value half-updated.
-        self.0
-            .failures
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,13 +10,14 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_state_machine::State;
 use keswick_storage::replace_file;
+use parking_lot::Mutex;
 
 use crate::root_keys::RootKeys;
 
@@ -103,10 +104,7 @@ impl UsedRootKeys {
             return;
         };
 
-        let mut is_unreadable = self
-            .is_unreadable
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut is_unreadable = self.is_unreadable.lock();
         let mut previous = UsedRootKeysFile::clone(&self.used.load());
         // An empty cluster ID means that the file has not been read yet.
         if previous.cluster_id.is_empty() {

@@ -23,11 +23,12 @@ mod tcp;
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_crypto::random;
 use keswick_storage::{LogId, Member, NodeId};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::{Response, Status};
@@ -135,7 +136,7 @@ impl Dialer {
     /// address of `member` has changed.
     pub(super) fn links(&self, node: NodeId, member: &Member) -> Arc<NodeLinks> {
         let address = self.map.address_of(member);
-        let mut nodes = self.lock_nodes();
+        let mut nodes = self.nodes.lock();
         if let Some(links) = nodes.get(&node).filter(|links| links.address == address) {
             return Arc::clone(links);
         }
@@ -159,7 +160,7 @@ impl Dialer {
 
     /// Returns whether the latest attempts to connect to `node` have failed. Makes no attempt.
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
-        let links = self.lock_nodes().get(&node).cloned();
+        let links = self.nodes.lock().get(&node).cloned();
         links.is_some_and(|links| links.calls.is_down())
     }
 
@@ -177,11 +178,6 @@ impl Dialer {
             expected,
             address: address.to_owned(),
         }
-    }
-
-    fn lock_nodes(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<NodeLinks>>> {
-        // Ignore poisoning: no operation leaves the map half-updated.
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls the control service of `node`.

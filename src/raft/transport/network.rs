@@ -23,7 +23,7 @@ mod responses;
 mod silence;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::RAFT_CALL_TIMEOUT;
@@ -41,6 +41,7 @@ use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFa
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -343,8 +344,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
 
 impl NodeClient {
     fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
-        // Ignore poisoning: no operation leaves the value half-updated.
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 
     /// Avoids sending committed entries that the member probably has, while a new leader searches

@@ -22,7 +22,7 @@ mod verify;
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
@@ -30,6 +30,7 @@ use keswick_crypto::at_rest::Keyring;
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::not_after;
 use keswick_storage::NodeId;
+use parking_lot::Mutex;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -174,7 +175,7 @@ impl ClusterTls {
     /// [`TlsError`] in the same cases as [`Self::new`]. Nothing is changed after an error.
     pub(crate) fn replace_authorities(&self, authorities: Vec<Authority>) -> Result<(), TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
-        let mut trusted = self.lock_authorities();
+        let mut trusted = self.0.authorities.lock();
         self.publish(&authorities, None)?;
 
         let preferred = |list: &[Arc<Authority>]| list.first().map(|authority| authority.id());
@@ -199,7 +200,7 @@ impl ClusterTls {
     ///
     /// [`TlsError`] if the certificate can't be created. Nothing is changed in that case.
     pub fn prove_root_keys(&self, keyring: &Keyring) -> Result<(), TlsError> {
-        let trusted = self.lock_authorities();
+        let trusted = self.0.authorities.lock();
         let keys = ProofKeys::of(keyring);
         if self.0.current.load().proof_keys == keys {
             Ok(())
@@ -231,7 +232,7 @@ impl ClusterTls {
     /// [`TlsError`] if the certificate can't be created. The old one stays in use.
     pub(crate) fn renew_if_due(&self) -> Result<bool, TlsError> {
         let now = self.now()?;
-        let trusted = self.lock_authorities();
+        let trusted = self.0.authorities.lock();
         let issued_at = self.0.current.load().issued_at;
         if now.as_secs().abs_diff(issued_at.as_secs()) < RENEWAL_AGE.as_secs() {
             return Ok(false);
@@ -273,13 +274,6 @@ impl ClusterTls {
         let next = TlsGeneration::new(shared.node, authorities, keys, clock, provider, generation)?;
         shared.current.publish(next);
         Ok(())
-    }
-
-    fn lock_authorities(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Authority>>> {
-        self.0
-            .authorities
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Result<UnixTime, TlsError> {

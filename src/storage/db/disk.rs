@@ -11,9 +11,10 @@
 //! A parameter `action` describes the operation for error messages, such as "sync the database".
 
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use keswick_state_machine::MinimumRelease;
+use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -271,11 +272,7 @@ impl Disk {
     ) -> Result<T, DbError> {
         self.ensure_healthy()?;
 
-        let mut db_slot = self
-            .shared
-            .db
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut db_slot = self.shared.db.write();
         let db = db_slot.take().ok_or(DbError::Closed)?;
 
         let (db, outcome) =
@@ -419,8 +416,7 @@ impl Shared {
         action: &'static str,
         work: impl FnOnce(&DurableDb) -> Result<T, DbError>,
     ) -> Result<T, DbError> {
-        // The lock is poisoned only if closing panicked, which leaves `None` behind.
-        let db = self.db.read().unwrap_or_else(PoisonError::into_inner);
+        let db = self.db.read();
         let db = db.as_ref().ok_or(DbError::Closed)?;
         catch_panic(action, || work(db))
     }
@@ -461,11 +457,7 @@ impl Shared {
     }
 
     fn close(&self) -> Result<(), DbError> {
-        let db = self
-            .db
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let db = self.db.write().take();
 
         // Close the mirror first, while the directory is still locked.
         self.mirror.close();

@@ -19,8 +19,9 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::fs::{Stat, fstat};
 
 /// Whether sled has called [`sync_file_range`] in this process.
@@ -92,8 +93,7 @@ impl DataFile {
 }
 
 fn data_files() -> MutexGuard<'static, Vec<Weak<DataFile>>> {
-    // Ignore poisoning: no operation leaves the list half-updated.
-    DATA_FILES.lock().unwrap_or_else(PoisonError::into_inner)
+    DATA_FILES.lock()
 }
 
 /// Syncs the whole file. On failure, returns -1 and sets `errno` like the C library's function;

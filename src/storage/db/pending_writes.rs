@@ -1,9 +1,9 @@
 //! Measures the age of the writes in progress. A disk that hangs returns no error, so only time
 //! reveals it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Start times of the writes and fsyncs that Raft is waiting for.
@@ -33,8 +33,7 @@ impl PendingWrites {
     }
 
     fn start_times(&self) -> MutexGuard<'_, Vec<Instant>> {
-        // Ignore poisoning: no operation leaves the list half-updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -15,10 +15,10 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use keswick_base::os::system::{self, FileExt as _};
 use keswick_state_machine::level::{Level, MinimumRelease, supported};
+use parking_lot::Mutex;
 
 use super::{DirError, replace_file, temporary_path};
 
@@ -51,8 +51,7 @@ impl VersionFile {
     /// unless no file can be created.
     pub(super) fn write(&self, required: &MinimumRelease) -> Result<(), DirError> {
         let content = file_content(required);
-        // Ignore poisoning: no operation leaves the value half-updated.
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut file = self.file.lock();
         match (replace_file(&self.path, content.as_bytes()), &*file) {
             (Ok(()), _) => {
                 // The open handle refers to the file that was just replaced.

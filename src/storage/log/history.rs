@@ -14,11 +14,12 @@
 //! index after a log ID, or 0 for `None`.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::{KeyLocation, State};
 use openraft::EntryPayload;
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 
 use crate::log::leaders::LeaderHistory;
@@ -365,8 +366,7 @@ impl LogHistory {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, HistoryState> {
-        // Poisoning is harmless: no operation under this lock leaves a partial change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -27,9 +27,9 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_base::os::system;
+use parking_lot::Mutex;
 
 use crate::db::engine::KeyValuePair;
 use crate::dir::sync_directory;
@@ -88,7 +88,7 @@ impl LogMirror {
         vote: Option<Vote>,
         log: impl Iterator<Item = Result<KeyValuePair, DbError>>,
     ) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         *files = None;
         // The old files are closed now. `write_first_file` removes them.
         match self.write_first_file(vote, log) {
@@ -196,12 +196,12 @@ impl LogMirror {
             files.current.file.sync_data()
         });
 
-        *self.files() = None;
+        *self.files.lock() = None;
     }
 
     /// Runs `work` on the open files, if there are any. If it fails, discards the mirror.
     fn change(&self, work: impl FnOnce(&mut MirrorFiles) -> io::Result<()>) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         if let Some(Err(error)) = files.as_mut().map(work) {
             *files = None;
             self.discard(&error);
@@ -248,11 +248,6 @@ impl LogMirror {
         file_numbers(&self.directory)?
             .into_iter()
             .try_for_each(|number| std::fs::remove_file(file_path(&self.directory, number)))
-    }
-
-    fn files(&self) -> MutexGuard<'_, Option<MirrorFiles>> {
-        // Ignore poisoning: a reader detects an incomplete record.
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,9 @@
 //! In-memory cache of the newest log entries.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::types::Entry;
 
@@ -89,8 +91,7 @@ impl RecentEntries {
     }
 
     fn lock_cache(&self) -> MutexGuard<'_, EntryCache> {
-        // Poisoning is harmless: no operation under this lock leaves a partial change.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,9 @@
 //! Remembers the size of each entry of the log, so that the log can be bounded in bytes.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The encoded sizes of the entries that have not been purged. Clones share the sizes.
 #[derive(Clone, Default)]
@@ -19,7 +21,7 @@ struct Offsets {
 impl LogSizes {
     /// Records the entry at `index`, which replaces that entry and all later ones.
     pub(crate) fn record_appended(&self, index: u64, bytes: usize) {
-        let mut offsets = self.lock();
+        let mut offsets = self.0.lock();
         match offsets.position_of(index) {
             Some(position) => offsets.starts.truncate(position + 1),
             None => {
@@ -34,7 +36,7 @@ impl LogSizes {
 
     /// Drops the entries up to and including `last`.
     pub(crate) fn purge_up_to(&self, last: u64) {
-        let mut offsets = self.lock();
+        let mut offsets = self.0.lock();
         let next = last.saturating_add(1).max(offsets.first);
         let purged_count = offsets.position_of(next).unwrap_or(offsets.starts.len());
         offsets.starts.drain(..purged_count);
@@ -43,7 +45,7 @@ impl LogSizes {
 
     /// Returns the index after the entry that was last appended.
     pub fn end(&self) -> u64 {
-        let offsets = self.lock();
+        let offsets = self.0.lock();
         offsets.first + offsets.starts.len().saturating_sub(1) as u64
     }
 
@@ -52,25 +54,20 @@ impl LogSizes {
         if start >= end {
             return Some(0);
         }
-        let offsets = self.lock();
+        let offsets = self.0.lock();
         Some(offsets.start_of(end)? - offsets.start_of(start)?)
     }
 
     /// Returns the lowest index `start` for which the entries in `start..end` have at most `bytes`
     /// in total.
     pub fn start_of_last(&self, bytes: u64, end: u64) -> u64 {
-        let offsets = self.lock();
+        let offsets = self.0.lock();
         offsets.start_of(end).map_or(end, |offset| {
             let earlier = offsets
                 .starts
                 .partition_point(|start| start + bytes < offset);
             offsets.first + earlier as u64
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Offsets> {
-        // Ignore poisoning: wrong sizes only affect the time of the next Raft snapshot.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

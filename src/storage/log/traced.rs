@@ -10,13 +10,14 @@
 //! until the entry is about to be applied, and `raft.apply`.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keswick_base::trace::TraceContext;
 use keswick_state_machine::{LoggedCommand, RequestId};
 use keswick_telemetry::traces::{entry_span, resume};
 use openraft::EntryPayload;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::Span;
 
 use crate::types::Entry;
@@ -123,8 +124,7 @@ impl TracedProposals {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Poisoning is harmless: no operation under this lock leaves a partial change.
-        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.table.lock()
     }
 }
 

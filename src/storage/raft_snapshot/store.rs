@@ -12,11 +12,12 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use keswick_state_machine::State;
+use parking_lot::Mutex;
 
 use crate::dir::{self, DataDir, DirError};
 use crate::error::DbError;
@@ -75,7 +76,7 @@ impl RaftSnapshotStore {
 
     /// Returns the newest Raft snapshot, if there is one.
     pub(crate) fn current(&self) -> Option<Snapshot> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.lock();
         current.as_ref().map(StoredSnapshot::snapshot)
     }
 
@@ -226,7 +227,7 @@ impl RaftSnapshotStore {
     /// Makes `new` the current snapshot, unless a newer one was installed while `new` was being
     /// built.
     fn make_current(&self, new: &StoredSnapshot) {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let newest = current
             .as_ref()
             .and_then(|current| current.meta.last_log_id);

@@ -10,10 +10,11 @@
 //! together.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use keswick_crypto::at_rest::{Epoch, FIRST_EPOCH};
 use keswick_state_machine::RootKeyInfo;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::db::Tables;
@@ -145,8 +146,7 @@ impl DiskCleanupTracker {
     }
 
     fn mark(&self) -> MutexGuard<'_, Option<LastCleanupRecord>> {
-        // Poisoning is harmless: each change is a single assignment.
-        self.mark.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mark.lock()
     }
 }
 

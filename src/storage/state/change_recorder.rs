@@ -1,7 +1,9 @@
 //! Records changes to the stored state while it is being copied into a new database.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Encoded records by ID. `None` marks a removed record.
 pub(crate) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -29,8 +31,7 @@ impl ChangeRecorder {
     }
 
     fn lock_changes(&self) -> MutexGuard<'_, Option<Changes>> {
-        // Poisoning is harmless: each change is a single operation.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

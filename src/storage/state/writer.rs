@@ -17,10 +17,11 @@
 //! Calls of `reached(Step::…)` do nothing in a server. They let tests stop between two steps. In
 //! the names of the steps, a *tree* is a table, and the *flip* is the switch to the new generation.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::tasks::task;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::db::Tables;
 use crate::db::disk::Disk;
@@ -252,13 +253,11 @@ impl Shared {
         }
     }
 
-    // Poisoning is harmless: each change is a single assignment.
-
     fn lock_pending(&self) -> MutexGuard<'_, Option<(RecordChanges, AppliedState)>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 
     fn stored(&self) -> MutexGuard<'_, LastWrittenStateInfo> {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stored.lock()
     }
 }

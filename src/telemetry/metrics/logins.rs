@@ -1,7 +1,8 @@
 //! Metrics of logins with a JWT.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::prometheus_model::MetricFamilyBuilder;
 
@@ -11,14 +12,14 @@ pub(super) struct LoginCounters(Mutex<BTreeMap<(String, &'static str), u64>>);
 
 impl LoginCounters {
     pub(super) fn count(&self, mount: &str, result: &'static str) {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         *counts.entry((mount.to_owned(), result)).or_default() += 1;
     }
 
     /// Adds the metrics of `mounts`, which are given by their name and whether their issuer is
     /// available.
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder, mounts: &[(String, bool)]) {
-        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.0.lock();
         families.counters(
             "kes_logins_total",
             "Number of logins with a JWT, by mount and result.",

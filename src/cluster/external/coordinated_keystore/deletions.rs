@@ -8,11 +8,12 @@
 //! Reads need this knowledge, because a replica of the keystore may still return a deleted key.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use keswick_base::limits::CLAIMS_INTERVAL;
 use keswick_keystore::remote::{RecentlyDeletedNames, WasDeleted};
 use keswick_state_machine::{PendingKeyChange, RequestId, State};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::CoordinatedKeyStore;
@@ -42,14 +43,9 @@ impl Deletions {
         }
     }
 
-    fn seen(&self) -> MutexGuard<'_, ObservedDeletions> {
-        // The value is replaced as a whole, so a poisoned lock does no harm.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the keys that were deleted between the last check and `state`.
     fn record_up_to(&self, state: &State) {
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         // `delete_epoch` is the state's count of deletions. It is below `seen.count` if another
         // thread has already recorded a later state.
         let Some(new_deletions) = state.delete_epoch().checked_sub(seen.count) else {
@@ -76,7 +72,7 @@ impl Deletions {
     /// Returns whether the key `name` was deleted recently. First records the deletions in `state`
     /// that the background task has not seen yet.
     pub(super) fn was_deleted(&self, state: &State, name: &str) -> WasDeleted {
-        let count = self.seen().count;
+        let count = self.seen.lock().count;
         if state.delete_epoch() != count {
             self.record_up_to(state);
         }

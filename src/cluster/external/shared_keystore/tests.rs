@@ -47,7 +47,7 @@ struct FakePeers {
 
 impl FakePeers {
     fn nodes(&self) -> MutexGuard<'_, Vec<(String, FakePeer)>> {
-        self.nodes.lock().expect("a lock")
+        self.nodes.lock()
     }
 
     /// Adds a node that uses `store`, and returns it.

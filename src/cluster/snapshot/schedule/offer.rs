@@ -7,7 +7,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use keswick_state_machine::RestoredDigest;
 use keswick_wire::backup::{MemberSnapshots, SnapshotConfirmation, SnapshotContent};
 use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{SnapshotFile, SnapshotState};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -87,7 +88,7 @@ impl NewestFile {
     async fn lag(&self, confirmed: ConfirmedState, coverage: &BackupCoverage) -> Option<Duration> {
         let is_complete = coverage.digest_of(&confirmed.state).await == Some(self.digest);
 
-        let mut as_of = lock(&self.complete_as_of);
+        let mut as_of = self.complete_as_of.lock();
         if is_complete {
             // A concurrent call may have recorded a later time.
             *as_of = (*as_of).max(Some(confirmed.as_of));
@@ -159,7 +160,9 @@ impl OfferedSnapshots {
     /// Publishes `availability`, and also closes the open file if its job has stopped reading it.
     fn set(&self, availability: Availability) {
         self.availability.publish(availability);
-        lock(&self.open).take_if(|open| open.used_at.elapsed() > OPEN_FILE_IDLE_MAX);
+        self.open
+            .lock()
+            .take_if(|open| open.used_at.elapsed() > OPEN_FILE_IDLE_MAX);
     }
 
     /// Returns the Unix time that a file must be newer than, if a backup job has requested one.
@@ -225,7 +228,10 @@ impl OfferedSnapshots {
     /// Blocks.
     fn read_chunk(&self, name: String, offset: u64) -> io::Result<Bytes> {
         // Continue with the open file, unless the job starts again from the beginning.
-        let open_file = lock(&self.open).take_if(|open| offset > 0 && open.name == name);
+        let open_file = self
+            .open
+            .lock()
+            .take_if(|open| offset > 0 && open.name == name);
         let mut source = match open_file {
             Some(open) => open.source,
             None => self.open_listed(&name)?,
@@ -233,7 +239,7 @@ impl OfferedSnapshots {
 
         let chunk = source.read(&name, offset)?;
         if !chunk.is_empty() {
-            *lock(&self.open) = Some(OpenFile {
+            *self.open.lock() = Some(OpenFile {
                 name,
                 source,
                 used_at: Instant::now(),
@@ -357,9 +363,4 @@ impl Source {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Ignore poisoning: no operation leaves a value half-updated.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

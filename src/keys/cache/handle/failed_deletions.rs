@@ -3,13 +3,13 @@
 //! outage.
 
 use std::collections::HashSet;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::tasks::task;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
+use parking_lot::MutexGuard;
 
 use super::KeyCache;
 
@@ -63,9 +63,6 @@ impl KeyCache {
     }
 
     fn checked_names(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.shared
-            .failed_deletions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.failed_deletions.lock()
     }
 }

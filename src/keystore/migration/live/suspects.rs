@@ -6,11 +6,11 @@
 //! effect. The name then stays until the background task has compared the key in both keystores.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
@@ -168,7 +168,6 @@ impl Suspects {
     }
 
     fn map(&self) -> MutexGuard<'_, HashMap<String, Suspect>> {
-        // Ignore poisoning: no operation leaves the map half-updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -10,10 +10,10 @@
 use std::collections::HashSet;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_base::limits::CLUSTER_KEYS_MAX;
 use keswick_base::name::KeyName;
+use parking_lot::Mutex;
 
 use crate::KeyStore;
 use crate::limits::LIVE_UNCONFIRMED_KEYS_MAX;
@@ -60,7 +60,7 @@ impl KeyUseTracker {
             return false;
         }
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // The limit bounds the memory. A name that doesn't fit can be recorded at a later use.
         if state.waiting.len() < LIVE_UNCONFIRMED_KEYS_MAX {
             state.waiting.insert(name.as_str().to_owned());
@@ -74,7 +74,7 @@ impl KeyUseTracker {
             return;
         }
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.waiting.remove(name.as_str());
         // The limit bounds the memory. A name that doesn't fit keeps counting as not compared.
         if state.compared.len() < CLUSTER_KEYS_MAX {
@@ -85,7 +85,7 @@ impl KeyUseTracker {
 
     /// Returns whether `name` was compared or deleted, and so needs no lookup in the old keystore.
     pub(super) fn is_compared(&self, name: KeyName<'_>) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let hash = |name: &str| state.hasher.hash_one(name);
         if state.compared.contains(&hash(name.as_str())) {
             return true;
@@ -103,7 +103,7 @@ impl KeyUseTracker {
     pub(super) fn record_deleted(&self, name: KeyName<'_>) {
         self.record_compared(name);
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.deleted.len() < CLUSTER_KEYS_MAX {
             let hash = state.hasher.hash_one(name.as_str().to_ascii_lowercase());
             state.deleted.insert(hash);
@@ -112,11 +112,6 @@ impl KeyUseTracker {
 
     /// Returns the names that were used but not compared yet.
     pub(super) fn pending_names(&self) -> Vec<String> {
-        self.state().waiting.iter().cloned().collect()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Ignore poisoning: no operation leaves the state half-updated.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().waiting.iter().cloned().collect()
     }
 }

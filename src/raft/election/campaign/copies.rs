@@ -5,10 +5,10 @@
 //! reach the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_storage::{Member, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::limits::CLUSTER_NODES_MAX;
@@ -85,8 +85,7 @@ impl MemberCopies {
 
     /// Locks the map, and drops the copies that have expired.
     fn recent(&self) -> MutexGuard<'_, BTreeMap<(NodeId, ProcessId), MemberCopy>> {
-        // Ignore poisoning: no operation leaves the map half-updated.
-        let mut copies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut copies = self.0.lock();
         copies.retain(|_, copy| copy.last_seen.elapsed() < COPY_EXPIRY);
         copies
     }

@@ -7,10 +7,10 @@
 //! new one, the voter treats the lease as expired until it hears from a leader again. A *pre-vote*,
 //! the trial election before each campaign, ensures that a majority has seen the same.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_storage::Vote;
+use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
 use super::{CampaignController, ElectionStep};
@@ -53,7 +53,7 @@ impl CampaignController {
                     return std::future::pending().await;
                 };
                 self.0.peers.until_exited(id, member).await;
-                *self.leader_exit() = Some(LeaderExit {
+                *self.0.leader_exit.lock() = Some(LeaderExit {
                     vote: current.vote,
                     noticed_at: Instant::now(),
                 });
@@ -79,21 +79,21 @@ impl CampaignController {
     /// Locks the exit that this node has observed since it last heard from a leader. The value is
     /// `None` if there was no exit.
     pub(super) fn leader_exit(&self) -> MutexGuard<'_, Option<LeaderExit>> {
-        // Ignore poisoning: the value is always replaced as a whole.
-        self.0
-            .leader_exit
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.leader_exit.lock()
     }
 
     /// Returns whether this node has observed the exit of the leader that was elected with `vote`.
     pub(super) fn has_leader_exited(&self, vote: Vote) -> bool {
-        self.leader_exit().is_some_and(|exit| exit.vote == vote)
+        self.0
+            .leader_exit
+            .lock()
+            .is_some_and(|exit| exit.vote == vote)
     }
 
     /// Returns whether the last leader has exited, or has been silent for its whole lease.
     pub(super) fn is_lease_over(&self) -> bool {
-        self.leader_exit().is_some() || self.time_since_leader_contact() >= self.0.timing.lease
+        self.0.leader_exit.lock().is_some()
+            || self.time_since_leader_contact() >= self.0.timing.lease
     }
 
     /// Campaigns against an exited leader when it is this node's turn. `vote` is this node's vote.

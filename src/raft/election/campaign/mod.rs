@@ -22,8 +22,8 @@ mod copies;
 mod leader_exit;
 mod voter;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::clock::{SystemClock, Timestamp};
@@ -34,6 +34,7 @@ use keswick_base::tasks::backoff::{exponential_backoff, random_up_to};
 use keswick_storage::{LogId, Member, NodeId, Vote, WriteDelay};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::Instant;
 
@@ -183,14 +184,14 @@ impl CampaignController {
     /// Returns the number of responding voters if a majority has been unreachable for longer than
     /// `limit`, or `None` otherwise.
     pub(crate) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
-        let streak = self.failed_pre_votes().clone()?;
+        let streak = self.0.failed_pre_votes.lock().clone()?;
         let has_leader = self.time_since_leader_contact() < self.0.timing.lease;
         (!has_leader && streak.time > limit).then_some(streak.turnout)
     }
 
     /// Records that a majority of the voters is reachable.
     fn record_quorum(&self) {
-        *self.failed_pre_votes() = None;
+        *self.0.failed_pre_votes.lock() = None;
     }
 
     /// Records that too few voters responded to the pre-vote that began at `began`.
@@ -201,7 +202,7 @@ impl CampaignController {
         // means that the process was suspended.
         let longest = pre_vote_timeout(timing.lease) + timing.pre_vote_pause_max();
 
-        let mut streak = self.failed_pre_votes();
+        let mut streak = self.0.failed_pre_votes.lock();
         let (time_so_far, counted_until) = match streak.as_ref() {
             Some(streak) => (streak.time, streak.last),
             None => (Duration::ZERO, began),
@@ -213,14 +214,6 @@ impl CampaignController {
         });
     }
 
-    fn failed_pre_votes(&self) -> MutexGuard<'_, Option<FailedPreVoteStreak>> {
-        // Ignore poisoning: the value is always replaced as a whole.
-        self.0
-            .failed_pre_votes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns how long ago this node last heard from a leader, or `Duration::MAX` if it never has.
     pub(crate) fn time_since_leader_contact(&self) -> Duration {
         self.0.leader_contact.age().unwrap_or(Duration::MAX)
@@ -229,7 +222,7 @@ impl CampaignController {
     /// Prevents this node from campaigning for the given duration.
     pub(crate) fn pause(&self, time: Duration) {
         let until = Instant::now() + time;
-        let mut paused_until = self.paused_until();
+        let mut paused_until = self.0.paused_until.lock();
         *paused_until = (*paused_until).max(Some(until));
     }
 
@@ -237,14 +230,6 @@ impl CampaignController {
     /// have contacted it.
     fn pause_for_election(&self) {
         self.pause(self.0.timing.lease + self.0.write_delay.extra_timeout());
-    }
-
-    fn paused_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        // Ignore poisoning: the value is always replaced as a whole.
-        self.0
-            .paused_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Forbids or allows campaigning against a leader that this node rejects. The ban no longer
@@ -369,7 +354,7 @@ impl CampaignController {
         };
 
         let now = Instant::now();
-        if let Some(until) = *self.paused_until()
+        if let Some(until) = *self.0.paused_until.lock()
             && until > now
         {
             return ElectionStep::Wait((until - now).min(lease));

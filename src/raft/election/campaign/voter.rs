@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use keswick_base::tasks::task;
@@ -126,13 +125,7 @@ impl CampaignController {
     /// so that a candidate that can't win doesn't prevent an election.
     fn give_way_to_candidate(&self) {
         let vote = self.0.raft.metrics().borrow().vote;
-        // Ignore poisoning: the value is always replaced as a whole.
-        let previous_vote = self
-            .0
-            .vote_at_last_delay
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .replace(vote);
+        let previous_vote = self.0.vote_at_last_delay.lock().replace(vote);
 
         if previous_vote != Some(vote) {
             // The extra timeout is the duration of four disk writes, which a whole election needs.

@@ -8,13 +8,14 @@
 //! 3. The fallback is dropped when the new connection is open, or when it is no longer usable.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use keswick_base::absence::Absence;
 use keswick_base::tasks::task;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -145,9 +146,9 @@ impl Link {
 
     /// Returns whether this link has no connection, and has been failing to open one for a while.
     pub(super) fn is_down(&self) -> bool {
-        let fallback = lock(&self.connections).fallback.clone();
+        let fallback = self.connections.lock().fallback.clone();
         let has_fallback = fallback.is_some_and(|fallback| fallback.is_usable(&self.route));
-        !has_fallback && lock(&self.failures).is_outage(Instant::now())
+        !has_fallback && self.failures.lock().is_outage(Instant::now())
     }
 
     /// Keeps a connection open, and returns when it has closed and the node's machine refuses the
@@ -172,7 +173,7 @@ impl Link {
     /// that it replaces. Starts a new attempt if the last one failed, or if its connection is
     /// broken or outdated.
     fn attempt_and_fallback(&self) -> (Attempt, Option<Fallback>) {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.lock();
         connections.update(&self.route);
 
         let attempt = connections
@@ -191,19 +192,19 @@ impl Link {
         let failures = Arc::clone(&self.failures);
 
         let task = task::spawn_unsupervised_on(&self.runtime, async move {
-            let begin_at = lock(&backoff).next(Instant::now());
+            let begin_at = backoff.lock().next(Instant::now());
             tokio::time::sleep_until(begin_at).await;
 
             let result = route.open().await;
             match &result {
                 Ok(_) => {
-                    lock(&backoff).record_success(Instant::now());
-                    *lock(&failures) = DialFailures::default();
+                    backoff.lock().record_success(Instant::now());
+                    *failures.lock() = DialFailures::default();
                 }
                 Err(error) => {
                     let address = &route.address;
                     let reason = route.explain(error).text;
-                    let should_log = lock(&failures).record(&reason, Instant::now());
+                    let should_log = failures.lock().record(&reason, Instant::now());
                     if should_log {
                         tracing::warn!(
                             "no connection to the member at {address} can be opened: {reason}"
@@ -318,9 +319,4 @@ pub(in crate::transport) fn request_with_timeout<T>(message: T, timeout: Duratio
     let mut request = Request::new(message);
     request.set_timeout(timeout);
     request
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // Ignore poisoning: no operation leaves the value half-updated.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
