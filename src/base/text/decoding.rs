@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
 use zeroize::Zeroizing;
 
 /// The content of a file as UTF-8, without a byte-order mark.
@@ -26,29 +27,23 @@ impl Deref for Utf8<'_> {
 /// Decodes a file according to its byte-order mark. Invalid text is returned unchanged, for the
 /// caller to reject.
 pub fn utf8(file: &[u8]) -> Utf8<'_> {
-    // The patterns are the byte-order marks of UTF-8, little-endian UTF-16 and big-endian UTF-16.
-    let decoded = match file {
-        [0xef, 0xbb, 0xbf, rest @ ..] => return Utf8::Same(rest),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => None,
-    };
-    decoded.map_or(Utf8::Same(file), Utf8::Decoded)
+    match Encoding::for_bom(file) {
+        None => Utf8::Same(file),
+        Some((encoding, mark_bytes)) if encoding == UTF_8 => Utf8::Same(&file[mark_bytes..]),
+        Some((encoding, _)) => decode(encoding, file).map_or(Utf8::Same(file), Utf8::Decoded),
+    }
 }
 
-/// Converts UTF-16 to UTF-8, or returns `None` if it is invalid. `unit` applies the byte order.
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<Vec<u8>>> {
-    let (pairs, []) = bytes.as_chunks::<2>() else {
-        return None;
-    };
+/// Converts `file` to UTF-8, or returns `None` if it is not valid in `encoding`.
+fn decode(encoding: &'static Encoding, file: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    // Allocate the maximum size, so that no reallocation leaves an unwiped copy.
+    let mut decoder = encoding.new_decoder_with_bom_removal();
+    let bytes_max = decoder.max_utf8_buffer_length_without_replacement(file.len())?;
+    let mut text = Zeroizing::new(vec![0; bytes_max]);
 
-    // Reserve the maximum of three bytes per UTF-16 unit, so that no reallocation leaves an unwiped
-    // copy.
-    let mut text = Zeroizing::new(Vec::with_capacity(pairs.len() * 3));
-    for char in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
-        text.extend_from_slice(char.ok()?.encode_utf8(&mut [0; 4]).as_bytes());
-    }
-    Some(text)
+    let (result, _, written) = decoder.decode_to_utf8_without_replacement(file, &mut text, true);
+    text.truncate(written);
+    (result == DecoderResult::InputEmpty).then_some(text)
 }
 
 #[cfg(test)]
