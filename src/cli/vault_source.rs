@@ -11,6 +11,7 @@ use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
+use keswick_base::text::lists::first_names;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input::trim_input;
@@ -251,13 +252,9 @@ pub(crate) fn note_only_in_cluster(noun: &str, names: &[String], advice: &str) {
         return;
     }
 
-    let first_names = names.get(..NOTED_NAMES_MAX).unwrap_or(names).join(", ");
-    let more = match names.len().saturating_sub(NOTED_NAMES_MAX) {
-        0 => String::new(),
-        count => format!(" and {count} more"),
-    };
+    let names = first_names(names, NOTED_NAMES_MAX);
     print_note(&format!(
-        "the cluster has {noun} that the source lacks: {first_names}{more}. If they were deleted \
-         there, they still work here; {advice}"
+        "the cluster has {noun} that the source lacks: {names}. If they were deleted there, \
+         they still work here; {advice}"
     ));
 }

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use keswick_base::text::lists::names_of_total;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::TruncatedKeyList;
@@ -153,12 +154,12 @@ fn write_lists<const N: usize>(
             Some(limit) if limit < list.names.len() => &list.names[..limit],
             _ => &list.names[..],
         };
-        write!(f, "{separator}{label}: {}", listed_names.join(", "))?;
-
-        let unlisted_count = list.count.saturating_sub(listed_names.len() as u64);
-        if unlisted_count > 0 {
-            write!(f, " and {unlisted_count} more")?;
-        }
+        let total = usize::try_from(list.count).unwrap_or(usize::MAX);
+        write!(
+            f,
+            "{separator}{label}: {}",
+            names_of_total(listed_names, total)
+        )?;
         separator = "; ";
     }
     Ok(())

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keswick_base::identity::Identity;
+use keswick_base::text::lists::first_names;
 
 use super::policy_set::PolicySet;
 use super::replicated::ReplicatedChange;
@@ -133,17 +134,12 @@ fn clients_with_replaced_rights(set: &PolicySet) -> BTreeMap<&str, Vec<String>> 
 /// Returns the warning that `clients` don't have the rights of the cluster's `policy`.
 fn describe_replacement(policy: &str, mut clients: Vec<String>) -> String {
     clients.sort_unstable();
-    let more = match clients.len().saturating_sub(NAMED_CLIENTS_MAX) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    clients.truncate(NAMED_CLIENTS_MAX);
 
     format!(
         "the section 'policy' of the configuration takes the rights of the cluster's policy \
-         '{policy}' from {}{more}; if that is not intended, remove that policy name and these \
+         '{policy}' from {}; if that is not intended, remove that policy name and these \
          identities from the file, and reload",
-        clients.join(", ")
+        first_names(&clients, NAMED_CLIENTS_MAX)
     )
 }
 

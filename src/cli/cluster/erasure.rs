@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use keswick_base::text::lists::names_of_total;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
 use keswick_wire::cluster::{ClusterStatus, ErasureSummary, MemberStatus};
@@ -83,14 +84,10 @@ pub(super) async fn erase(client: &Client, output: &Output, json: bool) -> Resul
 /// Returns the row that names the removed keys which the erasure has kept, because they can still
 /// be restored. Returns `None` if there are no such keys.
 fn kept_row(summary: &ErasureSummary) -> Option<(&'static str, String)> {
-    let more = match summary.kept_count.saturating_sub(summary.kept.len()) {
-        0 => String::new(),
-        count => format!(" and {count} more"),
-    };
     let text = format!(
-        "removed keys or versions of {}{more} can still be restored; use 'kes key purge' or \
+        "removed keys or versions of {} can still be restored; use 'kes key purge' or \
          'kes key version purge', and 'kes kv purge' for /MOUNT/PATH",
-        escape_for_display(&summary.kept.join(", "))
+        escape_for_display(&names_of_total(&summary.kept, summary.kept_count))
     );
     (summary.kept_count > 0).then_some(("Not erased", text))
 }

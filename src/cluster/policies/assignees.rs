@@ -3,6 +3,7 @@
 use std::fmt;
 
 use keswick_base::identity::Identity;
+use keswick_base::text::lists::first_names;
 use keswick_state_machine::State;
 
 /// Maximum number of identities listed in a message about a policy's assignees.
@@ -40,16 +41,11 @@ impl AssignedIdentities {
 
 impl fmt::Display for AssignedIdentities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = self.0.get(..ASSIGNEES_SHOWN).unwrap_or(&self.0);
+        let shown = first_names(&self.0, ASSIGNEES_SHOWN);
         let noun = match self.0.len() {
             1 => "identity",
             _ => "identities",
         };
-        write!(f, "{} {noun}: {}", self.0.len(), shown.join(", "))?;
-
-        match self.0.len() - shown.len() {
-            0 => Ok(()),
-            more => write!(f, " and {more} more"),
-        }
+        write!(f, "{} {noun}: {shown}", self.0.len())
     }
 }

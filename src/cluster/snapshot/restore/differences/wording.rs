@@ -2,6 +2,7 @@
 //! node had before another site took over the cluster.
 
 use keswick_base::stored_name::StoredName;
+use keswick_base::text::lists;
 
 use super::{Difference, KeyDifference, KeyProperty, KeyVersionStatus, Rules, Sides};
 
@@ -18,11 +19,7 @@ pub(super) fn describe_all(differences: &[Difference<'_>]) -> Vec<String> {
         .take(DIFFERENCES_MAX)
         .map(describe)
         .collect();
-
-    let more = differences.len() - lines.len();
-    if more > 0 {
-        lines.push(format!("and {more} more"));
-    }
+    lines.extend(lists::rest(lines.len(), differences.len()));
     lines
 }
 
