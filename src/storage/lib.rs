@@ -19,6 +19,7 @@ mod db;
 mod dir;
 mod error;
 mod executor;
+pub mod growth;
 mod hooks;
 mod limits;
 mod log;

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keswick_base::disk_budget::is_worth_shrinking;
 use keswick_base::tasks::backoff::{next_pause, random_up_to};
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::State;
+use keswick_storage::growth::is_worth_shrinking;
 use keswick_storage::{DbError, OldRecordLocation, RenewalError, StorageHandle, next_index};
 use tokio::time::Instant;
 

@@ -9,7 +9,6 @@
 use std::ops::RangeInclusive;
 use std::sync::mpsc::{self, SyncSender};
 
-use keswick_base::disk_budget;
 use keswick_state_machine::codec::CodecError;
 use keswick_state_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
@@ -20,6 +19,7 @@ use crate::db::engine::KeyValuePair;
 use crate::db::table::{Batch, Table};
 use crate::error::DbError;
 use crate::executor::beside;
+use crate::growth;
 use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::{encode, entries_after, get, next_index, parse_entry, put};
 use crate::state::applied::{AppliedState, EncodedChange};
@@ -375,7 +375,7 @@ fn exceeds_batch(state: &State, moved_bytes: usize) -> bool {
 /// Estimates the size of a new database or table with `state`.
 pub(crate) fn new_database_bytes(state: &State) -> u64 {
     let size = state.stored_size();
-    disk_budget::new_database_bytes(size.records, size.bytes)
+    growth::new_database_bytes(size.records, size.bytes)
 }
 
 /// Writes the whole state to a new table, makes that table active, and removes the table `old`.

@@ -21,6 +21,7 @@ use keswick_keystore::bucket::ObjectEncryption;
 use keswick_state_machine::State;
 use keswick_state_machine::image::Selection;
 use keswick_storage::NodeId;
+use keswick_storage::growth::headroom_for_table;
 use keswick_wire::diagnosis::SnapshotState;
 
 use super::storage::{FileContent, SnapshotStorage, StorageError, StoredFile, check_read_back};
@@ -161,7 +162,7 @@ impl SnapshotStorage for SnapshotDirectory {
 
         let reserve = budget.reserve_for(DiskUse::ScheduledSnapshot);
         // A large change makes the database write its state again, as a new table.
-        let database_headroom = budget.headroom_for_table(database_growth);
+        let database_headroom = headroom_for_table(budget.database_bytes, database_growth);
         let needed = reserve.saturating_add(file_bytes + database_headroom);
         needed.saturating_sub(disk.free_bytes)
     }

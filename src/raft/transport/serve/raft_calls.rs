@@ -6,11 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::disk_budget::{DiskUse, installation_bytes};
+use keswick_base::disk_budget::DiskUse;
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::version::VERSION;
 use keswick_state_machine::LoggedCommand;
 use keswick_state_machine::codec::CodecError;
+use keswick_storage::growth::installation_bytes;
 use keswick_storage::{Entry, LogId, NodeId, TypeConfig, Vote};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
