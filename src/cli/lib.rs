@@ -1,6 +1,7 @@
 //! The command-line interface, with one folder for each command. Start with [`run`].
 //!
-//! * `args` lists the commands, and parses them by the rules of MinIO KES.
+//! * `command_line` lists the commands, and parses them by the rules of MinIO KES. `args` has the
+//!   flags that several of them share.
 //! * `connect` builds a client from the environment, and `concurrent_reads` sends a request for
 //!   each of many names.
 //! * `terminal` writes to terminals and pipes, and `failure` defines the ways a command can end
@@ -13,6 +14,7 @@ mod args;
 mod audit;
 mod backup;
 mod cluster;
+mod command_line;
 mod completion;
 mod concurrent_reads;
 mod connect;
@@ -21,6 +23,7 @@ mod diagnose;
 mod failure;
 mod file;
 mod glob;
+mod hints;
 mod identity;
 mod init;
 mod key;
@@ -34,6 +37,8 @@ mod metric;
 mod migrate;
 mod policy;
 mod reload;
+mod report;
+mod runtime;
 mod server;
 mod signals;
 mod snapshot_files;
@@ -47,21 +52,26 @@ mod version;
 mod wait;
 
 use std::ffi::OsString;
-use std::future::Future;
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-pub(crate) use args::ServerArgs;
+use clap::CommandFactory as _;
 use keswick_base::os::support::require_unix;
 use keswick_base::os::system;
 use keswick_node::harden;
 
-use args::{Cli, Command};
+use command_line::{Cli, Command, usage};
 use failure::Failure;
+use init::args::CertCommand;
 use key::args::KeyCommand;
 use kv::args::KvCommand;
-use terminal::output::Output;
-use terminal::progress::with_progress;
+use runtime::{block_on, block_on_with_progress, block_on_without_ctrl_c_handler};
+use server::args::ServerArgs;
+use terminal::output::{Output, print_stderr};
+
+/// Exit code after printing help because a command is incomplete.
+const EXIT_HELP: u8 = 2;
 
 /// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for
 /// an error, 2 for an incomplete command, 3 for a migration that left out keys.
@@ -78,7 +88,7 @@ fn run_command() -> ExitCode {
     // A shell that completes a command line runs this program, and passes the line in the
     // environment. Print the candidates instead of running a command.
     if let Some(candidates) =
-        completion::candidates::requested_candidates(&|name| std::env::var(name).ok())
+        completion::candidates::requested_candidates(Cli::command, &|name| std::env::var(name).ok())
     {
         let lines: String = candidates
             .iter()
@@ -87,25 +97,25 @@ fn run_command() -> ExitCode {
         return finish(Output::detect().print(&lines));
     }
 
-    let cli = match args::usage::parse(&arguments) {
+    let cli = match usage::parse(&arguments) {
         Ok(cli) => cli,
-        Err(failure) => return failure.report(),
+        Err(failure) => return fail(failure),
     };
 
     if let Some(feature) = cli.command.as_ref().and_then(unix_only_feature)
         && let Err(error) = require_unix(feature)
     {
-        return Failure::from(error).report();
+        return fail(error.into());
     }
 
     match cli.command {
         Some(Command::Server(args)) => match check_server_arguments(&args) {
             Ok(()) => server::run(&args),
-            Err(failure) => failure.report(),
+            Err(failure) => fail(failure),
         },
         Some(Command::Sidecar(args)) => match server::sidecar::enter_directory(&args) {
             Ok(args) => server::run(&args),
-            Err(failure) => failure.report(),
+            Err(failure) => fail(failure),
         },
         _ => finish(run_client(&cli, &arguments)),
     }
@@ -159,7 +169,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Init(args)) => init::run(args),
         Some(Command::Ls(args)) => block_on_with_progress(ls::run(args)),
         Some(Command::Cert {
-            command: args::CertCommand::Renew(args),
+            command: CertCommand::Renew(args),
         }) => block_on_with_progress(init::renew::run(args)),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Backup(args)) => backup::run(args),
@@ -182,7 +192,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
             block_on_without_ctrl_c_handler(kubernetes_kms::run(args))
         }
         Some(Command::Completion(args)) => completion::run(args),
-        Some(Command::Man(args)) => man::run(args),
+        Some(Command::Man(args)) => man::run(args, Cli::command()),
         Some(Command::Update(_)) => update::run(),
         // `run_command` handles the two server commands, so only `None` occurs here.
         Some(Command::Server(_) | Command::Sidecar(_)) | None => {
@@ -230,44 +240,27 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs a command on the current thread. Ctrl-C ends it silently, unless the command handles the
-/// signal itself.
-fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    block_on_without_ctrl_c_handler(async {
-        // Poll the command first, so that its own Ctrl-C handler takes precedence.
-        tokio::select! {
-            biased;
-            result = command => result,
-            _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted { context: None }),
-        }
-    })
-}
-
-/// Runs a command like [`block_on`]. At a terminal, shows the line "Working" with the elapsed time,
-/// except while a step of the command shows its own progress line.
-fn block_on_with_progress(
-    command: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
-    block_on(with_progress("Working", Box::pin(command)))
-}
-
-/// Runs a command on the current thread and leaves Ctrl-C handling to the command.
-fn block_on_without_ctrl_c_handler<T>(
-    command: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|source| Failure::System {
-            what: "failed to start the runtime",
-            source,
-        })?;
-    runtime.block_on(command)
-}
-
 fn finish(result: Result<(), Failure>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
+        Err(failure) => fail(failure),
+    }
+}
+
+/// Prints `failure`, or the help text that it requests, and returns the exit code of the process.
+fn fail(failure: Failure) -> ExitCode {
+    let output = Output::detect();
+    match failure {
+        Failure::Help(command) => match output.print(&output.wrap_help(&usage::help(&command))) {
+            Err(Failure::Output(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
+                report::report(Failure::Output(error))
+            }
+            _ => ExitCode::SUCCESS,
+        },
+        Failure::Incomplete(command) => {
+            print_stderr(&output.wrap_help(&usage::help(&command)));
+            ExitCode::from(EXIT_HELP)
+        }
+        failure => report::report(failure),
     }
 }

@@ -35,7 +35,8 @@ use super::variable_files::{
     warn_and_push,
 };
 use crate::failure::Failure;
-use crate::identity::{IdentityError, api_key_line, key_pair};
+use crate::failure::IdentityError;
+use crate::identity::{api_key_line, key_pair};
 use crate::server::args::SIDECAR_CONFIG;
 use crate::terminal::output::{print_labeled_error, print_note};
 

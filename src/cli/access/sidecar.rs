@@ -30,9 +30,10 @@ use serde_json::json;
 
 use super::args::GrantArgs;
 use super::preset::SIDECAR_RULE;
-use crate::connect::{ConnectError, Connection};
+use crate::connect::Connection;
+use crate::failure::ConnectError;
 use crate::failure::Failure;
-use crate::identity::IdentityError;
+use crate::failure::IdentityError;
 use crate::server::args::SIDECAR_CONFIG;
 use crate::terminal::output::{print_labeled_error, print_warnings};
 

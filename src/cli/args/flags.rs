@@ -1,12 +1,12 @@
 //! Flags and arguments that several commands share.
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
 use keswick_base::text::duration::GoDuration;
 
 use crate::args::duration;
+use crate::terminal::color::When;
 
 /// Flags of every command that contacts a server.
 #[derive(Args, Default)]
@@ -46,27 +46,6 @@ pub(crate) struct ColorFlag {
         hide_default_value = true
     )]
     pub(crate) color: When,
-}
-
-/// The values of `--color`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum When {
-    Auto,
-    Always,
-    Never,
-}
-
-impl FromStr for When {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.to_ascii_lowercase().as_str() {
-            "" | "auto" => Ok(Self::Auto),
-            "always" => Ok(Self::Always),
-            "never" => Ok(Self::Never),
-            _ => Err("invalid color option"),
-        }
-    }
 }
 
 /// Arguments shared by commands that take key names, policy names or identities.

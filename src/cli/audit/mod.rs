@@ -15,7 +15,7 @@ use keswick_access::audit::verify::{
 use keswick_access::audit::{load_key, log_files_in};
 use serde::Serialize;
 
-use super::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
+use self::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 use super::failure::Failure;
 use super::terminal::output::{Output, print_labeled_error};
 use super::terminal::progress::{with_blocking_progress, with_progress};
@@ -24,7 +24,7 @@ use super::terminal::progress::{with_blocking_progress, with_progress};
 pub(crate) fn run(command: &AuditCommand) -> Result<(), Failure> {
     match command {
         AuditCommand::Search(args) => {
-            crate::block_on(with_progress("Searching", search::run(args)))
+            crate::runtime::block_on(with_progress("Searching", search::run(args)))
         }
         AuditCommand::Verify(args) => run_verify(args),
         AuditCommand::Key(args) => show_key(args),

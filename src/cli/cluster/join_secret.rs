@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use super::args::JoinSecretNewArgs;
 use crate::args::positional::Arguments;
 use crate::failure::Failure;
-use crate::identity::IdentityError;
+use crate::failure::IdentityError;
 use crate::terminal::output::Output;
 
 /// Runs `kes cluster join-secret new`: prints the secret, or writes it to a new file.

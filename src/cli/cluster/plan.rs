@@ -14,9 +14,9 @@ use super::members::MemberRemovalArgs;
 use super::request::Request;
 use super::site::args::SiteCommand;
 use super::{snapshot, snapshot_ls};
-use crate::args::DiagnoseArgs;
 use crate::args::positional::Arguments;
 use crate::deploy;
+use crate::diagnose::args::DiagnoseArgs;
 use crate::failure::Failure;
 use crate::init::args::{AddArgs, SaveIdArgs};
 

@@ -13,8 +13,8 @@ use serde::Serialize;
 use super::args::RecoverArgs;
 use super::{json_text, required_config, rows};
 use crate::args::positional::Arguments;
-use crate::block_on;
 use crate::failure::Failure;
+use crate::runtime::block_on;
 use crate::terminal::output::{Output, print_labeled_error};
 
 /// JSON report on a stopped node's data directory.

@@ -19,10 +19,11 @@ use zeroize::Zeroizing;
 use super::args::{RootKeyCombineArgs, RootKeySplitArgs, UnsealArgs};
 use super::root_key::{Advice, print_key, print_wrapped, with_settings, wrap_key};
 use crate::args::positional::Arguments;
-use crate::block_on;
-use crate::connect::{self, ConnectError};
+use crate::connect::{self};
+use crate::failure::ConnectError;
 use crate::failure::Failure;
-use crate::identity::IdentityError;
+use crate::failure::IdentityError;
+use crate::runtime::block_on;
 use crate::terminal::output::{Output, print_labeled_error};
 use crate::terminal::password;
 

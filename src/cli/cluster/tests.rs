@@ -7,7 +7,7 @@ use keswick_storage::DataDir;
 use keswick_wire::cluster::JoinRequest;
 
 use super::*;
-use crate::args::{Command, usage};
+use crate::command_line::{Command, usage};
 use crate::terminal::output::ColorSupport;
 
 const PIPE: Output = Output {

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command};
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
 use keswick_node::harden;
 
-use crate::args::{Cli, ConnectionFlags};
+use crate::args::ConnectionFlags;
 use crate::terminal::output::EnvLookup;
 use crate::{block_on, connect};
 
@@ -32,8 +32,11 @@ const MINIO_KES_COMMANDS: [&str; 15] = [
 ];
 
 /// Returns the completion candidates for `COMP_LINE`, or `None` if the shell is not requesting
-/// completion.
-pub(crate) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
+/// completion. `program` builds the definition of all commands.
+pub(crate) fn requested_candidates(
+    program: fn() -> Command,
+    env: EnvLookup<'_>,
+) -> Option<Vec<String>> {
     let shell = env("SHELL")?;
     if !(shell.ends_with("bash") || shell.ends_with("zsh")) {
         return None;
@@ -44,7 +47,7 @@ pub(crate) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
     let insecure = line
         .split_whitespace()
         .any(|word| ["-k", "--insecure"].contains(&word));
-    Some(candidates(&line, |selection, prefix| {
+    Some(candidates(&program(), &line, |selection, prefix| {
         let server = server_flag(&line).map(str::to_owned);
         key_names(&ConnectionFlags { server, insecure }, selection, prefix)
     }))
@@ -66,7 +69,11 @@ fn server_flag(line: &str) -> Option<&str> {
 
 /// Returns the candidates that complete or follow the last word of `line`. `key_names` lists the
 /// keys with a prefix.
-fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>) -> Vec<String> {
+fn candidates(
+    root: &Command,
+    line: &str,
+    key_names: impl Fn(KeySelection, &str) -> Vec<String>,
+) -> Vec<String> {
     let mut words: Vec<&str> = line.split_whitespace().skip(1).collect();
     let last_word = if line.ends_with(char::is_whitespace) {
         ""
@@ -76,8 +83,7 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
 
     // Follow the complete words to the subcommand that is being typed. `path` collects the names of
     // the subcommands, and `argument_count` counts the positional arguments after them.
-    let root = Cli::command();
-    let mut command = &root;
+    let mut command = root;
     let mut path = Vec::new();
     let mut argument_count = 0;
     // The flag whose value is the next word.
@@ -235,11 +241,14 @@ fn subcommands(command: &Command) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
+    use crate::command_line::Cli;
     use crate::completion::tests::environment;
 
     fn candidates(line: &str) -> Vec<String> {
-        super::candidates(line, |selection, _| match selection {
+        super::candidates(&Cli::command(), line, |selection, _| match selection {
             KeySelection::Current => vec!["current".to_owned()],
             KeySelection::Removed => vec!["removed".to_owned()],
         })
@@ -322,7 +331,10 @@ mod tests {
     #[test]
     fn only_shells_with_the_protocol_get_candidates() {
         let complete = |shell, line| {
-            requested_candidates(&environment(&[("SHELL", shell), ("COMP_LINE", line)]))
+            requested_candidates(
+                Cli::command,
+                &environment(&[("SHELL", shell), ("COMP_LINE", line)]),
+            )
         };
         assert_eq!(
             complete("/bin/bash", "kes met"),
@@ -334,11 +346,11 @@ mod tests {
         );
         assert_eq!(complete("/bin/fish", "kes met"), None);
         assert_eq!(
-            requested_candidates(&environment(&[("SHELL", "/bin/bash")])),
+            requested_candidates(Cli::command, &environment(&[("SHELL", "/bin/bash")])),
             None
         );
         assert_eq!(
-            requested_candidates(&environment(&[("COMP_LINE", "kes ")])),
+            requested_candidates(Cli::command, &environment(&[("COMP_LINE", "kes ")])),
             None
         );
     }

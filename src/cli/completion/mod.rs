@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum as _;
 use keswick_base::text::quoting::quote;
 
-use super::args::{CompletionArgs, Shell};
+use self::args::{CompletionArgs, Shell};
 use super::failure::Failure;
 use super::terminal::output::{EnvLookup, Output};
 

@@ -13,30 +13,24 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use keswick_base::identity::Identity;
-use keswick_base::os::files::{self, FileError};
+use keswick_base::os::files::{self};
 use keswick_base::text::user_input;
-use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
-use keswick_crypto::api_key::{ApiKey, ApiKeyError};
-use keswick_crypto::random::RandomError;
-use keswick_crypto::tls::certificate::{self, CertificateError};
+use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::tls::certificate::{self};
 use keswick_crypto::tls::pem::{self, PemError};
-use keswick_deployment::DeploymentError;
 use keswick_deployment::api_key_file::read_api_key;
 use keswick_deployment::environment_file::{CERT_FILE, KEY_FILE};
 use rustls_pki_types::CertificateDer;
 
 use super::args::ConnectionFlags;
-use super::failure::Failure;
+use super::failure::{API_KEY_FILE, ConnectError, Failure};
 use super::terminal::output::print_labeled_error;
 use super::terminal::password;
 use super::terminal::progress::slow_server_notices;
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
-
-/// Variable that names a file with the API key, for containers without a shell. It applies only if
-/// there are no other credentials.
-const API_KEY_FILE: &str = "KES_API_KEY_FILE";
 
 /// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other
 /// program.
@@ -54,85 +48,6 @@ struct ClientRecord {
     /// Identity of the client's credentials, or `None` if it is unknown.
     identity: Option<Identity>,
     endpoints: Vec<String>,
-}
-
-/// Error while building a client.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConnectError {
-    /// Neither an API key nor a key pair is configured.
-    #[error("no API key specified. Consider setting MINIO_KES_API_KEY")]
-    NoCredentials,
-    /// Both an API key and a private key file are configured.
-    #[error("API key and private key file cannot be used at the same time")]
-    ApiKeyAndKeyFile,
-    /// Both an API key and a certificate file are configured.
-    #[error("API key and certificate file cannot be used at the same time")]
-    ApiKeyAndCertFile,
-    /// A private key file is configured without a certificate file.
-    #[error("no certificate file specified. Consider setting MINIO_KES_CERT_FILE")]
-    NoCertFile,
-    /// A certificate file is configured without a private key file.
-    #[error("no private key file specified. Consider setting MINIO_KES_KEY_FILE")]
-    NoKeyFile,
-    /// The API key is malformed.
-    #[error("parsing API key: {0}")]
-    ApiKey(#[from] ApiKeyError),
-    /// An identity was given instead of an API key.
-    #[error("parsing API key: {0}")]
-    IdentityAsApiKey(ApiKeyError),
-    /// The API key has bytes that are not UTF-8.
-    #[error(
-        "parsing API key: it is not UTF-8 text; if it comes from a file in UTF-16, save that file \
-         as UTF-8"
-    )]
-    ApiKeyEncoding,
-    /// The file with the API key cannot be read, or has no API key.
-    #[error("reading {API_KEY_FILE}: {0}")]
-    ApiKeyFile(Box<DeploymentError>),
-    /// The certificate file cannot be read.
-    #[error("reading certificate file: {0}")]
-    CertFile(FileError),
-    /// The certificate file holds no certificate.
-    #[error("reading certificate file: '{}': {source}", path.display())]
-    CertPem {
-        /// Path of the certificate file.
-        path: PathBuf,
-        source: PemError,
-    },
-    /// The certificate is malformed.
-    #[error("reading certificate file: {0}")]
-    Certificate(CertificateError),
-    /// The private key file cannot be read.
-    #[error("reading private key file: {0}")]
-    KeyFile(FileError),
-    /// The private key file holds no private key.
-    #[error("failed to read TLS private key: no PEM-encoded private key found")]
-    NoPrivateKey,
-    /// The private key cannot be used.
-    #[error("failed to read TLS private key: '{}': {source}", path.display())]
-    KeyPem {
-        /// Path of the private key file.
-        path: PathBuf,
-        source: PemError,
-    },
-    /// The password cannot be read.
-    #[error("reading password: {0}")]
-    Password(io::Error),
-    /// The key share cannot be read.
-    #[error("reading key share: {0}")]
-    KeyShare(io::Error),
-    /// The password of the private key is wrong.
-    #[error("incorrect password")]
-    IncorrectPassword,
-    /// Decrypting the private key failed for a reason other than a wrong password.
-    #[error("failed to decrypt private key: {0}")]
-    Decrypt(PemError),
-    /// The random number generator of the operating system failed.
-    #[error(transparent)]
-    Random(#[from] RandomError),
-    /// The client cannot be set up.
-    #[error(transparent)]
-    Client(#[from] ClientError),
 }
 
 /// Flag values that take precedence over the environment.

@@ -29,12 +29,13 @@ use keswick_diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose
 use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
 
+use self::args::DiagnoseArgs;
 #[cfg(feature = "aws")]
 use self::store::run as diagnose_store;
 use super::access::default_keys::DefaultKeys;
 use super::args::positional::Arguments;
-use super::args::{DiagnoseArgs, When};
 use super::failure::Failure;
+use super::terminal::color::When;
 use super::terminal::output::{Output, Style, json, print_note};
 use super::{access, connect};
 use crate::loaded_directory;

@@ -9,8 +9,8 @@ use keswick_base::name::KeyName;
 use keswick_crypto::signing_secret::{secret_of, unsalted_message_for};
 use keswick_wire::aws_secrets::AwsSecretsRequest;
 
+use super::args::IdentityAwsArgs;
 use super::identity_of;
-use crate::args::IdentityAwsArgs;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_stderr};

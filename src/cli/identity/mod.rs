@@ -12,75 +12,32 @@ pub(crate) mod aws;
 pub(crate) mod key_pair;
 pub(crate) mod server;
 
-use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use keswick_base::identity::Identity;
-use keswick_base::os::files::{self, FileError};
+use keswick_base::os::files::{self};
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_path;
 use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::user_input;
-use keswick_crypto::api_key::{ApiKey, ApiKeyError};
-use keswick_crypto::random::RandomError;
-use keswick_crypto::tls::certificate::{self, CertificateError, CertificateRequest};
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::tls::certificate::{self, CertificateRequest};
 use keswick_crypto::tls::certificate_key::CertificateKey;
 use keswick_crypto::tls::pem::{self, PemError};
 use keswick_deployment::api_key_file::parse_api_key_file;
 use rustls_pki_types::CertificateDer;
 
+use self::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};
 use self::key_pair::KeyPairFiles;
-use super::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};
-use super::failure::Failure;
+use super::failure::{Failure, IdentityError};
 use super::policy::change;
 use super::terminal::output::{Output, Style};
 use super::terminal::password;
 
 /// Default validity of a certificate: 30 days.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(720 * 60 * 60);
-
-/// Error while creating or reading a local key or certificate.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum IdentityError {
-    /// A file cannot be read or written.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The API key is malformed.
-    #[error(transparent)]
-    ApiKey(#[from] ApiKeyError),
-    /// The file contains no valid PEM certificate.
-    #[error("failed to parse certificate in '{}': {source}", path.display())]
-    Certificate { path: PathBuf, source: PemError },
-    /// A certificate cannot be created, or its public key cannot be parsed.
-    #[error(transparent)]
-    X509(#[from] CertificateError),
-    /// The file contains neither a certificate nor a private key.
-    #[error("'{}' contains no valid PEM certificate or private key", .0.display())]
-    NoKeyOrCertificate(PathBuf),
-    /// The private key is not an Ed25519 key in PKCS#8 format.
-    #[error(
-        "'{}' contains unsupported private key. Only ed25519 private keys are supported",
-        .0.display()
-    )]
-    UnsupportedKey(PathBuf),
-    /// The random number generator of the operating system failed.
-    #[error(transparent)]
-    Random(#[from] RandomError),
-    /// A private key cannot be encrypted.
-    #[error("failed to encrypt private key: {0}")]
-    Encrypt(PemError),
-    /// The password cannot be read.
-    #[error("{0}")]
-    Password(io::Error),
-    /// The confirmation doesn't match the password.
-    #[error("passwords don't match")]
-    PasswordMismatch,
-    /// The output file exists and `--force` is not set. The field names the kind of file.
-    #[error("{0} already exists. Use --force to overwrite it")]
-    Exists(&'static str),
-}
 
 /// Runs `kes identity`.
 pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {

@@ -26,10 +26,10 @@ fn key() -> ApiKey {
 fn new_args(line: &str) -> IdentityNewArgs {
     let line = format!("kes identity new {line}");
     let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
-    let command = crate::args::usage::parse(&words)
+    let command = crate::command_line::usage::parse(&words)
         .expect("arguments")
         .command;
-    let Some(super::super::args::Command::Identity(identity)) = command else {
+    let Some(crate::command_line::Command::Identity(identity)) = command else {
         panic!("not identity");
     };
     match identity.command {

@@ -41,9 +41,9 @@ use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 use super::args::InitArgs;
 use super::snapshot::ChosenSnapshot;
 use super::{ROOT_KEY_FILE, admin_environment, directories, make_certificates_public};
-use crate::block_on_without_ctrl_c_handler;
+use crate::failure::IdentityError;
 use crate::failure::{Failure, refused};
-use crate::identity::IdentityError;
+use crate::runtime::block_on_without_ctrl_c_handler;
 use crate::snapshot_files::{folder, root_keys, settings};
 use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
 

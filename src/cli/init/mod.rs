@@ -47,13 +47,14 @@ use keswick_deployment::environment_file::{
 };
 use keswick_node::RootKeyFile;
 
+use self::args::InitArgs;
 use self::from_directory::{Prepared, await_restore};
 use self::snapshot::ChosenSnapshot;
-use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::failure::Failure;
-use super::identity::{IdentityError, api_key_line};
+use super::identity::api_key_line;
 use super::terminal::output::{Output, print_warnings, with_warnings};
+use crate::failure::IdentityError;
 
 pub(crate) const ROOT_KEY_FILE: &str = "root.key";
 

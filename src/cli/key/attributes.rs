@@ -5,7 +5,7 @@ use keswick_base::text::quoting::quote;
 use keswick_wire::key::{KeyDescription, KeyEditRequest};
 use serde_json::json;
 
-use crate::args::KeyEditArgs;
+use super::args::KeyEditArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};

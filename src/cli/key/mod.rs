@@ -21,10 +21,11 @@ use keswick_base::text::printable::escape_for_display;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyVersionDescription;
 
+use self::args::{KeyCommand, KeyListArgs};
 use self::attributes::attributes_text;
 use self::status::{last_use_text, status_text};
+use super::args::DescribeArgs;
 use super::args::positional::Arguments;
-use super::args::{DescribeArgs, KeyCommand, KeyListArgs};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::ls;
@@ -149,8 +150,10 @@ mod tests {
             .chain(rest)
             .map(Into::into)
             .collect();
-        let command = crate::args::usage::parse(&line).expect("arguments").command;
-        let Some(super::super::args::Command::Key { command }) = command else {
+        let command = crate::command_line::usage::parse(&line)
+            .expect("arguments")
+            .command;
+        let Some(crate::command_line::Command::Key { command }) = command else {
             panic!("not key");
         };
         run(&command).await.expect_err("a usage error").to_string()

@@ -8,10 +8,10 @@ use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription};
 
+use super::args::KeyRemoveArgs;
 use super::removed_keys::format_hours;
 use super::status::last_use_text;
 use crate::access::default_keys::DefaultKeys;
-use crate::args::KeyRemoveArgs;
 use crate::args::positional::Arguments;
 use crate::concurrent_reads::keys::KeyLocation;
 use crate::connect;

@@ -15,10 +15,11 @@ use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
 use serde_json::json;
 
+use super::args::{KeyPurgeArgs, KeyRestoreArgs};
 use super::signing::is_signing_key;
 use crate::access::default_keys::DefaultKeys;
+use crate::args::ListArgs;
 use crate::args::positional::Arguments;
-use crate::args::{KeyPurgeArgs, KeyRestoreArgs, ListArgs};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_note, print_stderr, report_change};
 use crate::terminal::question::{can_ask, prompt_yes_no};

@@ -4,9 +4,9 @@ use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use serde_json::json;
 
+use super::args::KeyRotateArgs;
 use super::removed_keys::format_hours;
 use super::signing::note_rotations;
-use crate::args::KeyRotateArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};

@@ -16,14 +16,15 @@ use keswick_wire::key::RestoreOrPurgeRequest;
 use keswick_wire::routes;
 use serde_json::json;
 
+use super::args::KeyVersionCommand;
 use super::args::{KeyVersionChangeArgs, KeyVersionPurgeArgs, KeyVersionRestoreArgs};
 use super::removed_keys::{
     RESTART_ADVICE, confirm_or_keep, confirm_purge, report_purge, resolve_deleted_key_id,
 };
 use super::signing::is_signing_key;
 use crate::access::default_keys::DefaultKeys;
+use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
-use crate::args::{KeyVersionCommand, NamesArgs};
 use crate::connect::rights::Rights;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{

@@ -5,7 +5,7 @@ pub(crate) mod args;
 #[cfg_attr(windows, path = "provider_windows.rs")]
 mod provider;
 
-use super::args::KubernetesKmsArgs;
+use self::args::KubernetesKmsArgs;
 use super::args::positional::Arguments;
 use super::connect;
 use super::failure::Failure;

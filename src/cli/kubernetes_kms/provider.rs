@@ -6,7 +6,7 @@ use keswick_base::os::signals::{Signal, SignalKind, StopSignals};
 use keswick_client::Client;
 use keswick_kubernetes_kms::{Provider, Socket, SocketAccess, serve};
 
-use crate::args::KubernetesKmsArgs;
+use super::args::KubernetesKmsArgs;
 use crate::failure::Failure;
 use crate::signals::listening_failed;
 use crate::terminal::output::print_stderr;

@@ -3,7 +3,7 @@
 use keswick_base::os::support::NeedsUnix;
 use keswick_client::Client;
 
-use crate::args::KubernetesKmsArgs;
+use super::args::KubernetesKmsArgs;
 use crate::failure::Failure;
 
 /// Refuses `kes kubernetes-kms`.

@@ -4,7 +4,8 @@ use keswick_base::text::quoting::quote;
 use keswick_config::LogLevel;
 use keswick_wire::log_level::{LogLevels, ModuleLevel, ModuleLevelOverride};
 
-use crate::args::{LogLevelArgs, duration};
+use super::args::LogLevelArgs;
+use crate::args::duration;
 use crate::connect;
 use crate::failure::{Failure, NO_PREFIX, OrFailure};
 use crate::terminal::output::Output;

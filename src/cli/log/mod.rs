@@ -13,7 +13,8 @@ use keswick_base::text::printable::{
 use keswick_client::Client;
 use keswick_wire::log::AuditEvent;
 
-use super::args::{LogArgs, LogCommand, duration};
+use self::args::{LogArgs, LogCommand};
+use super::args::duration;
 use super::connect;
 use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::output::{Output, Style, print_labeled_error, print_stderr};

@@ -8,7 +8,8 @@ use std::future::Future;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
 
-use super::args::{ListArgs, LsArgs};
+use self::args::LsArgs;
+use super::args::ListArgs;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style, name_list};

@@ -5,25 +5,24 @@ pub(crate) mod args;
 use std::path::Path;
 use std::{fs, io};
 
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 use keswick_base::os::files::{FileError, failed};
 use keswick_base::version::VERSION;
 
-use super::args::{Cli, ManArgs};
+use self::args::ManArgs;
 use super::failure::Failure;
 
 /// Heading of the examples in a help text.
 const EXAMPLES: &str = "Examples:\n";
 
-/// Writes all manual pages to the directory given in `args`, which may be missing.
-pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
+/// Writes the manual pages of `command` to the directory given in `args`, which may be missing.
+pub(crate) fn run(args: &ManArgs, mut command: Command) -> Result<(), Failure> {
     let [folder] = args.rest.as_slice() else {
         return Err(Failure::usage("kes man", "specify one directory"));
     };
 
-    let mut command = Cli::command();
     command.build();
     fs::create_dir_all(folder).map_err(failed("mkdir", folder))?;
     Ok(write_pages(&command, folder)?)
@@ -106,7 +105,10 @@ fn preformatted<'a, 'b>(roff: &'a mut Roff, lines: impl Iterator<Item = &'b str>
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
+    use crate::command_line::Cli;
 
     #[test]
     fn every_command_has_a_page() {
@@ -115,7 +117,7 @@ mod tests {
         let args = ManArgs {
             rest: vec![folder.clone()],
         };
-        assert!(run(&args).is_ok());
+        assert!(run(&args, Cli::command()).is_ok());
         let read = |name: &str| fs::read_to_string(folder.join(name));
         let page = read("kes-log-level.1").expect("a page");
         for text in [

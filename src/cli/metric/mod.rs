@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::args::{MetricArgs, duration};
+use self::args::MetricArgs;
+use super::args::duration;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style};

@@ -22,7 +22,6 @@
 //! determines the total time. If a keystore's quota (its rate limit) is used up, the command waits.
 
 pub(crate) mod args;
-mod error;
 mod plan;
 pub(crate) mod report;
 pub(crate) mod store;
@@ -42,16 +41,16 @@ use keswick_keystore::migration::{check_usable, mark_complete, mark_incomplete};
 use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::{KeyStore, StoreError};
 
-pub(crate) use self::error::MigrateError;
+use self::args::MigrateArgs;
 use self::plan::Plan;
 use self::report::{
     MigrationCounts, add_one, note_suspicious_configuration, progress, summary, summary_json,
 };
-use super::args::MigrateArgs;
 use super::failure::Failure;
 use super::glob::Glob;
 use super::signals::listening_failed;
 use super::terminal::output::Output;
+use crate::failure::MigrateError;
 use crate::terminal::output::print_note;
 
 /// Time between two progress lines.

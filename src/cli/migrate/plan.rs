@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use super::args::MigrateArgs;
 use super::{MigrateError, OnConflict};
-use crate::args::MigrateArgs;
 use crate::failure::Failure;
 use crate::glob::Glob;
 
@@ -90,12 +90,12 @@ fn check_target_flags(args: &MigrateArgs) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Command;
+    use crate::command_line::Command;
 
     fn check_arguments(line: &str) -> Result<(), String> {
         let line = format!("kes migrate {line}");
         let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
-        let command = crate::args::usage::parse(&words)
+        let command = crate::command_line::usage::parse(&words)
             .expect("arguments")
             .command;
         let Some(Command::Migrate(args)) = command else {

@@ -423,11 +423,13 @@ impl<'de> Visitor<'de> for Members {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Command, IdentityCommand, PolicyCommand};
+    use crate::command_line::Command;
+    use crate::identity::args::IdentityCommand;
+    use crate::policy::args::PolicyCommand;
 
     async fn usage_error_text(line: &str) -> String {
         let arguments: Vec<_> = line.split(' ').map(Into::into).collect();
-        let command = crate::args::usage::parse(&arguments).map(|cli| cli.command);
+        let command = crate::command_line::usage::parse(&arguments).map(|cli| cli.command);
         let result = match command {
             Ok(Some(Command::Policy { command })) => match command {
                 PolicyCommand::Create(args) => create(&args.names, args.force).await,

@@ -11,7 +11,8 @@ use keswick_wire::policy::{Patterns, PolicyDescription};
 use serde::Serialize;
 
 use self::args::PolicyInfoArgs;
-use super::args::{ListArgs, PolicyCommand, PolicyShowArgs};
+use self::args::{PolicyCommand, PolicyShowArgs};
+use super::args::ListArgs;
 use super::connect;
 use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::identity::assignments;

@@ -14,7 +14,7 @@ use keswick_diagnosis::differing_settings;
 use keswick_wire::reload::{ReloadReport, ReloadResult};
 use serde::Serialize;
 
-use super::args::ReloadArgs;
+use self::args::ReloadArgs;
 use super::args::positional::Arguments;
 use super::failure::Failure;
 use super::loaded_directory::connect_to_all;

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use keswick_base::text::printable::escape_path;
 use keswick_node::{NodeError, check, harden, run_system};
 
-use crate::args::ServerArgs;
+use super::args::ServerArgs;
+use crate::report::report;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
 
 /// Checks the configuration file given in `args`. Fails if a server would not start with it, and
@@ -50,6 +51,6 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     }
     match Output::detect().print(&text) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
+        Err(failure) => report(failure),
     }
 }

@@ -12,8 +12,8 @@ use keswick_node::{
     local_addresses,
 };
 
+use super::args::ServerArgs;
 use super::banner::{Banner, banner_addresses};
-use crate::args::ServerArgs;
 use crate::connect::dev_trust;
 
 /// Files of a development server, removed when it stops.

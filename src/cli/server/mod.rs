@@ -22,12 +22,12 @@ use keswick_node::{
 };
 use keswick_providers::rejected_credentials;
 
+use self::args::ServerArgs;
 use self::banner::{Banner, banner_addresses};
 use self::console::{OutputStreams, print_exit_reason, start_telemetry};
 use self::development::start_development;
 use self::reload::ReloadTriggers;
 use self::signals::listen_for_stop;
-use super::args::ServerArgs;
 
 /// Exit code used when an actor dies or a background task panics. MinIO KES, which this server
 /// replaces, doesn't use this code, so orchestrators can recognize the cause.

@@ -10,8 +10,9 @@ use keswick_wire::status::{
 };
 use serde::Serialize;
 
+use self::args::{Check, StatusArgs};
 use self::table::{Table, all_phases};
-use super::args::{Check, StatusArgs, duration};
+use super::args::duration;
 use super::connect::{self, Connection};
 use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::output::{Output, Style};

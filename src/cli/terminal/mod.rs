@@ -1,6 +1,6 @@
 //! Writes to terminals and pipes, and asks the user.
 
-pub(crate) mod hints;
+pub(crate) mod color;
 pub(crate) mod output;
 pub(crate) mod password;
 pub(crate) mod progress;

@@ -16,8 +16,8 @@ use keswick_base::text::redaction::redact_keys;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
+use super::color::When;
 use super::progress_line::{write_stderr, write_stdout};
-use crate::args::When;
 use crate::failure::Failure;
 
 /// The range of colors that a terminal supports.

@@ -16,8 +16,9 @@ pub(crate) use self::snapshot::{
     SnapshotShowArgs,
 };
 use crate::args::flags::DirectoryFlag;
-use crate::args::{ColorFlag, ConnectionFlags, DiagnoseArgs, EnclaveFlag, WaitFlag, WatchFlag};
+use crate::args::{ColorFlag, ConnectionFlags, EnclaveFlag, WaitFlag, WatchFlag};
 use crate::deploy::args::DeployStepArgs;
+use crate::diagnose::args::DiagnoseArgs;
 use crate::init::args::{AddArgs, SaveIdArgs};
 
 /// The commands under `kes cluster`.

@@ -117,7 +117,7 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         .map(RefCell::into_inner)
         .collect();
 
-    // Send no more requests after Ctrl-C. The CLI's top-level runner, `crate::block_on`, has
+    // Send no more requests after Ctrl-C. The CLI's top-level runner, `crate::runtime::block_on`, has
     // received that signal too. At the next wait, it would end the command without a report.
     if coverage != Coverage::Interrupted {
         Box::pin(follow_up_on_problems(

@@ -1,7 +1,10 @@
 //! Tests of the usage error messages and the flag syntax.
 
 use super::*;
-use crate::args::{Command, IdentityCommand, KeyCommand, When};
+use crate::command_line::Command;
+use crate::identity::args::IdentityCommand;
+use crate::key::args::KeyCommand;
+use crate::terminal::color::When;
 use crate::terminal::output::{ColorSupport, Output};
 
 fn read(line: &str) -> Result<Cli, Failure> {

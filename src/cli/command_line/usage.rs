@@ -13,9 +13,6 @@ use super::{Cli, guesses, headings};
 use crate::args;
 use crate::failure::Failure;
 
-/// Commands whose error messages have no `--help` hint.
-const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];
-
 /// Parses `arguments`, which start with the program name.
 ///
 /// # Errors
@@ -131,16 +128,7 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
         }
     };
 
-    Failure::Usage {
-        message,
-        hint: hint(&path),
-    }
-}
-
-/// Returns the command that an error's `--help` hint should name. Returns `None` if the failed
-/// command, `path`, shows no hint.
-pub(crate) fn hint(path: &str) -> Option<String> {
-    (!WITHOUT_HINT.contains(&path)).then(|| path.to_owned())
+    Failure::usage(&path, message)
 }
 
 /// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must

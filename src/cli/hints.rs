@@ -4,7 +4,8 @@
 use keswick_client::ClientError;
 use keswick_wire::error::{DECRYPT_FAILED, parse_invalid_name};
 
-use crate::connect::{ConnectError, dev_trust, has_used_development_server, used_identity};
+use crate::connect::{dev_trust, has_used_development_server, used_identity};
+use crate::failure::ConnectError;
 use crate::failure::Failure;
 
 /// Returns what the user can do about `failure`, or `None` if there is nothing to add to its

@@ -1,29 +1,25 @@
-//! Command failures, with their messages on standard error and their exit codes.
+//! The ways in which a command can end early. `report` prints them.
 
-use std::io::{self, IsTerminal as _};
-use std::process::ExitCode;
+mod connection;
+mod identity;
+mod migration;
+
+use std::io;
 
 use keswick_base::os::files::FileError;
 use keswick_base::os::support::NeedsUnix;
-use keswick_base::os::system;
 use keswick_client::ClientError;
 use keswick_deployment::DeploymentError;
 use keswick_deployment::directory::running_cluster::UnknownCluster;
 use keswick_node::data_directory::DataDirectoryError;
 use keswick_wire::error::NOT_ALLOWED;
 
-use super::args::usage;
-use super::connect::ConnectError;
-use super::identity::IdentityError;
-use super::migrate::MigrateError;
-use super::terminal::hints::hint_for;
-use super::terminal::output::{Output, is_interactive_session, print_labeled_error, print_stderr};
+pub(crate) use self::connection::{API_KEY_FILE, ConnectError};
+pub(crate) use self::identity::IdentityError;
+pub(crate) use self::migration::MigrateError;
 
-/// Exit code after printing help because a command is incomplete.
-const EXIT_HELP: u8 = 2;
-
-/// Exit code of a command whose effect is incomplete: it has left out some keys, or some members.
-const EXIT_INCOMPLETE: u8 = 3;
+/// Commands whose error messages have no `--help` hint.
+const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];
 
 /// Reason why a command ends early.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +116,7 @@ impl Failure {
     pub(crate) fn usage(command: &str, message: impl Into<String>) -> Self {
         Self::Usage {
             message: message.into(),
-            hint: usage::hint(command),
+            hint: (!WITHOUT_HINT.contains(&command)).then(|| command.to_owned()),
         }
     }
 
@@ -141,45 +137,6 @@ impl Failure {
             Self::Explained { cause, .. } => cause.is_denial(),
             _ => false,
         }
-    }
-
-    /// Prints the failure to standard error and returns the exit code of the process.
-    pub(crate) fn report(self) -> ExitCode {
-        match self {
-            Self::Help(command) => {
-                let output = Output::detect();
-                return match output.print(&output.wrap_help(&usage::help(&command))) {
-                    Err(Self::Output(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
-                        Self::Output(error).report()
-                    }
-                    _ => ExitCode::SUCCESS,
-                };
-            }
-            Self::Incomplete(command) => {
-                print_stderr(&Output::detect().wrap_help(&usage::help(&command)));
-                return ExitCode::from(EXIT_HELP);
-            }
-            Self::LeftOut | Self::Unconfirmed => {
-                print_labeled_error("Error:", &self.to_string());
-                return ExitCode::from(EXIT_INCOMPLETE);
-            }
-            // End the process by SIGINT, because a shell stops its loop after Ctrl-C only if the
-            // command ends that way. Otherwise, a loop that removes keys would continue with the
-            // next key. Outside of an interactive session, the next arm gives the exit code 1.
-            Self::Interrupted { context: None } if is_interactive_session() => {
-                system::end_as_interrupted();
-            }
-            Self::Interrupted { context: None } | Self::NotReady => {}
-            // The reader closed the pipe, so no message is needed.
-            Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            failure => {
-                print_labeled_error("Error:", &failure.to_string());
-                if let Some(hint) = hint_for(&failure).filter(|_| io::stderr().is_terminal()) {
-                    print_stderr(&format!("Hint: {hint}\n"));
-                }
-            }
-        }
-        ExitCode::FAILURE
     }
 }
 

@@ -1,0 +1,189 @@
+//! The list of all commands. The flags and help texts of each are in the `args.rs` of its folder.
+//!
+//! [`self::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each
+//! command checks its own positional arguments, because it has its own message for a missing one.
+
+mod guesses;
+#[cfg(test)]
+mod habit_tests;
+mod headings;
+pub(crate) mod usage;
+
+use clap::{Parser, Subcommand};
+
+use super::access::args::AccessCommand;
+use super::audit::args::AuditCommand;
+use super::backup::args::BackupArgs;
+use super::cluster::args::ClusterCommand;
+use super::completion::args::CompletionArgs;
+use super::diagnose::args::DiagnoseArgs;
+use super::file::args::FileCommand;
+use super::identity::args::IdentityArgs;
+use super::init::args::{CertCommand, InitArgs};
+use super::key::args::KeyCommand;
+use super::kubernetes_kms::args::KubernetesKmsArgs;
+use super::kv::args::KvCommand;
+use super::log::args::LogArgs;
+use super::ls::args::LsArgs;
+use super::man::args::ManArgs;
+use super::metric::args::MetricArgs;
+use super::migrate::args::MigrateArgs;
+use super::policy::args::PolicyCommand;
+use super::reload::args::ReloadArgs;
+use super::server::args::{ServerArgs, SidecarArgs};
+use super::status::args::StatusArgs;
+use super::update::args::UpdateArgs;
+
+/// End of the program's help text and manual page.
+const OVERVIEW: &str = "\
+Environment:
+    KES_SERVER       Comma-separated servers; 127.0.0.1:7373 by default. Without a port: 443
+    KES_API_KEY      API key of the client; or set KES_CLIENT_KEY and KES_CLIENT_CERT to files
+    KES_CA_FILE      Certificates of the servers or their CA; those of the system by default
+
+MINIO_KES_SERVER and MINIO_KES_API_KEY take precedence if they are set.
+
+Files of the packages:
+    /etc/kes/config.yml       Configuration of the service
+    /usr/share/doc/keswick    Manual; begin with start/getting-started.md
+
+Examples:
+    $ kes init --audit
+    $ kes server --config kes-cluster/node1/config.yml >server.log 2>&1 &
+    $ . kes-cluster/admin.env && kes cluster status --wait
+    $ kes key create my-key
+    $ kes diagnose";
+
+/// Run and administer a key management server
+#[derive(Parser)]
+#[command(
+    name = "kes",
+    disable_help_subcommand = true,
+    disable_version_flag = true,
+    override_usage = "kes [options] <command>",
+    after_help = OVERVIEW
+)]
+pub(crate) struct Cli {
+    /// Print version, platform and license
+    #[arg(short = 'v', long)]
+    pub(crate) version: bool,
+    /// Install completion for the shell named by $SHELL (bash, zsh, fish)
+    #[arg(long)]
+    pub(crate) auto_completion: bool,
+    #[command(subcommand)]
+    pub(crate) command: Option<Command>,
+}
+
+/// The top-level commands of `kes`.
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    Init(InitArgs),
+    Server(ServerArgs),
+    Sidecar(SidecarArgs),
+    #[command(alias = "list")]
+    Ls(LsArgs),
+    /// Create, inspect, use and remove keys
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        alias = "keys",
+        override_usage = "kes key <command>"
+    )]
+    Key {
+        #[command(subcommand)]
+        command: KeyCommand,
+    },
+    /// List, restore and import the KV secrets of storage systems
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes kv <command>"
+    )]
+    Kv {
+        #[command(subcommand)]
+        command: KvCommand,
+    },
+    /// Encrypt and decrypt files of any size
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes file <command>"
+    )]
+    File {
+        #[command(subcommand)]
+        command: FileCommand,
+    },
+    /// Give an application access to keys, or end its access
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes access <command>"
+    )]
+    Access {
+        #[command(subcommand)]
+        command: AccessCommand,
+    },
+    /// Renew the certificates of a cluster from 'kes init'
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes cert <command>"
+    )]
+    Cert {
+        #[command(subcommand)]
+        command: CertCommand,
+    },
+    /// Inspect policies, or change them (cluster only)
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes policy <command>"
+    )]
+    Policy {
+        #[command(subcommand)]
+        command: PolicyCommand,
+    },
+    Identity(IdentityArgs),
+    /// Manage a cluster: members, snapshots and root key
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes cluster <command>"
+    )]
+    Cluster {
+        #[command(subcommand)]
+        command: ClusterCommand,
+    },
+    Backup(BackupArgs),
+    /// Search and verify audit logs
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes audit <command>"
+    )]
+    Audit {
+        #[command(subcommand)]
+        command: AuditCommand,
+    },
+    Log(LogArgs),
+    Status(StatusArgs),
+    #[command(override_usage = "kes diagnose [options]")]
+    Diagnose(DiagnoseArgs),
+    Reload(ReloadArgs),
+    Metric(MetricArgs),
+    Migrate(MigrateArgs),
+    KubernetesKms(KubernetesKmsArgs),
+    Completion(CompletionArgs),
+    Man(ManArgs),
+    Update(UpdateArgs),
+    /// Print version, platform and license
+    #[command(
+        override_usage = "kes version [options]",
+        after_help = "Examples:\n    $ kes version --json"
+    )]
+    Version {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
