@@ -1,35 +1,9 @@
-//! Tests of the command line.
+//! Tests of the command line, with a folder for each subject. `new_cluster` is their common set-up.
 
-mod access;
-mod access_reports;
-mod audit_gaps;
-mod audit_search;
-mod backup;
-mod backup_sequences;
-mod certificates;
-mod changed_access;
-mod default_key;
-mod encrypted_files;
-mod erasure;
-mod everyday_jobs;
-mod first_steps;
-mod grant_sequences;
-mod growth;
-mod habits;
-mod hosts;
-mod http_proxy;
-mod input_and_output;
-mod machine_limits;
-mod many_keys;
-mod member_sequences;
-mod migrate_command;
-mod named_admins;
+mod audit;
+mod backups;
+mod deployment;
+mod general;
+mod grants;
+mod keys;
 mod new_cluster;
-mod outdated_directory;
-mod quickstart;
-mod replacement;
-mod restore;
-mod safe_defaults;
-mod sidecar;
-mod silent_node;
-mod snapshots;

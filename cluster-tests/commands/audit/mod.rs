@@ -1,0 +1,4 @@
+//! Tests of `kes audit`.
+
+mod audit_gaps;
+mod audit_search;

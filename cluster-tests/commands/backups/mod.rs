@@ -1,0 +1,6 @@
+//! Tests of the commands that save, copy and restore snapshots.
+
+pub(super) mod backup;
+mod backup_sequences;
+mod restore;
+mod snapshots;

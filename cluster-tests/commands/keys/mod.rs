@@ -1,0 +1,6 @@
+//! Tests of the commands that use, list, copy and erase keys.
+
+mod encrypted_files;
+mod erasure;
+mod many_keys;
+mod migrate_command;
