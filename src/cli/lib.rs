@@ -2,8 +2,7 @@
 //!
 //! * `command_line` lists the commands, and parses them by the rules of MinIO KES. `args` has the
 //!   flags that several of them share.
-//! * `connect` builds a client from the environment, and `concurrent_reads` sends a request for
-//!   each of many names.
+//! * `connect` builds a client from the environment.
 //! * `terminal` writes to terminals and pipes, and `failure` defines the ways a command can end
 //!   early.
 //!
@@ -16,8 +15,8 @@ mod backup;
 mod cluster;
 mod command_line;
 mod completion;
-mod concurrent_reads;
 mod connect;
+mod default_keys;
 mod deploy;
 mod diagnose;
 mod failure;

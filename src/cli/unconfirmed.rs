@@ -15,15 +15,16 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use keswick_client::Client;
+use keswick_deployment::access::rights::Rights;
+use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use keswick_wire::routes;
 use tokio::time::{sleep, timeout};
 
-use crate::connect::rights::Rights;
 use crate::failure::Failure;
 use crate::terminal::output::print_labeled_error;
 use crate::terminal::progress::each_with_progress;
-use crate::unchecked::Unchecked;
+use crate::unchecked::print_notice;
 
 /// Time limit of the check. It exceeds the 2 s for which a server waits for an unresponsive member
 /// before it responds with the status.
@@ -153,7 +154,7 @@ pub(crate) async fn warn_of_members(client: &Client) -> Unconfirmed {
     let members = match find_unconfirmed(client).await {
         Ok(members) => members,
         Err(gap) => {
-            gap.report("whether all members have the change");
+            print_notice(gap.notice("whether all members have the change"));
             return Unconfirmed {
                 names: None,
                 is_unfinished: gap.is_unfinished(),

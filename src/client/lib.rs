@@ -46,6 +46,7 @@ mod explain;
 mod keys;
 mod list;
 mod policies;
+mod progress;
 mod restore;
 mod retry;
 mod secrets;
@@ -60,6 +61,7 @@ pub use backup::BackupSource;
 pub use endpoint::{server_url, without_scheme};
 pub use error::ClientError;
 pub use keswick_http_client::tls::{Credentials, TrustedServerCertificates};
+pub use progress::{DisplayActivity, Progress};
 pub use snapshot::SavedSnapshot;
 pub use stream::LogStream;
 
@@ -111,6 +113,7 @@ pub struct Client {
     clock: Arc<dyn Clock>,
     pause: RetrySleep,
     slow_response_callback: Option<SlowResponseCallback>,
+    progress: Progress,
     snapshot_bytes: AtomicU64,
     overload_responses: AtomicU64,
 }
@@ -155,6 +158,7 @@ impl Client {
             clock: Arc::new(SystemClock::start()),
             pause,
             slow_response_callback: None,
+            progress: Progress::default(),
             snapshot_bytes: AtomicU64::new(0),
             overload_responses: AtomicU64::new(0),
         })
@@ -193,6 +197,7 @@ impl Client {
             clock: Arc::clone(&self.clock),
             pause: Arc::clone(&self.pause),
             slow_response_callback: None,
+            progress: self.progress,
             snapshot_bytes: AtomicU64::new(0),
             overload_responses: AtomicU64::new(0),
         });
@@ -204,6 +209,16 @@ impl Client {
     pub fn on_slow_response(mut self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.slow_response_callback = Some(Box::new(callback));
         self
+    }
+
+    /// Sets how callers display a long series of requests to this client.
+    pub fn with_progress(self, progress: Progress) -> Self {
+        Self { progress, ..self }
+    }
+
+    /// Returns the value of [`Self::with_progress`].
+    pub fn progress(&self) -> Progress {
+        self.progress
     }
 
     /// Returns the number of bytes of snapshot files that this client has sent or received.

@@ -2,14 +2,19 @@
 //!
 //! * [`directory`] reads and changes what `kes init` writes, and compares it with the cluster.
 //! * [`playbook`] plans what Ansible changes on each host.
+//! * [`access`] has the presets of policies, and finds out who may use which keys.
+//! * [`concurrent_reads`] sends a request for each of many names.
 //!
 //! This crate never prints or prompts. It returns its warnings, or adds them to the caller's list.
 
+pub mod access;
 pub mod api_key_file;
+pub mod concurrent_reads;
 pub mod directory;
 pub mod environment_file;
 mod error;
 pub mod playbook;
+pub mod unchecked;
 pub mod written_environment;
 
 pub use error::DeploymentError;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use keswick_deployment::access::preset::{self, Preset};
 
 use super::credentials::parse_service_directory;
-use super::preset::{self, Preset};
 use super::users::{Target, parse_key, parse_secret};
 use crate::args::flags::ConnectionFlags;
 

@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 
 use keswick_client::{Client, ClientError};
+use keswick_deployment::access::policies;
+use keswick_deployment::access::preset::{Preset, keys_of};
+use keswick_deployment::access::secrets::patterns_of;
 use serde::Serialize;
 
 use super::args::AccessListArgs;
-use super::preset::{Preset, keys_of};
-use super::secrets::patterns_of;
-use super::{policies, users};
+use super::users;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};

@@ -6,14 +6,15 @@ use std::time::Duration;
 use keswick_access::authz::policy::Policy;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
+use keswick_deployment::access::policies::{Policies, SEARCH_TIMEOUT, rules_of};
+use keswick_deployment::access::preset::RUSTFS_PROBE_KEY;
 use keswick_wire::kv::SecretRight;
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
 
-use super::policies::{Policies, SEARCH_TIMEOUT, rules_of};
-use super::preset::RUSTFS_PROBE_KEY;
 use crate::terminal::output::print_labeled_error;
+use crate::unchecked::print_notice;
 
 /// The routes that use a key. A policy that only manages keys belongs to no application.
 const KEY_USES: [&str; 6] = [
@@ -100,7 +101,7 @@ pub(crate) async fn check(
         print_labeled_error("WARNING:", &describe_all(&overlaps));
     }
     if let Some(gap) = &policies.gap {
-        gap.report(QUESTION);
+        print_notice(gap.notice(QUESTION));
         return Ok(None);
     }
     Ok(Some(

@@ -24,12 +24,12 @@ use keswick_crypto::tls::certificate::self_signed_without_expiry;
 use keswick_crypto::tls::certificate_key::CertificateKey;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_crypto::tls::pem;
+use keswick_deployment::access::preset::SIDECAR_RULE;
 use keswick_deployment::environment_file::{EnvironmentFile, VariableSet};
 use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
 
 use super::args::GrantArgs;
-use super::preset::SIDECAR_RULE;
 use crate::connect::Connection;
 use crate::failure::ConnectError;
 use crate::failure::Failure;

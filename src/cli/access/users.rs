@@ -19,6 +19,10 @@ use keswick_base::secret_path::SecretPath;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use keswick_deployment::access::policies::{Policies, rules_of};
+use keswick_deployment::access::rights::Rights;
+use keswick_deployment::access::secrets;
+use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::audit_search::{ADMIN_POLICY, policy_of_admin};
 use keswick_wire::diagnosis::{NodeReport, Survey};
 use keswick_wire::error::KEY_NOT_FOUND;
@@ -27,14 +31,10 @@ use keswick_wire::policy::PolicyList;
 use keswick_wire::routes;
 use serde::Serialize;
 
-use super::policies::{Policies, rules_of};
-use super::secrets;
-use crate::connect::rights::Rights;
 use crate::failure::{Failure, OrFailure as _};
 use crate::identity::assignments::{self, Assignment};
 use crate::identity::aws::DEFAULT_CLIENTS_KEY;
 use crate::terminal::output::{Output, print_note};
-use crate::unchecked::Unchecked;
 
 /// Start of an alias of the AWS KMS API.
 const ALIAS_PREFIX: &str = "alias/";

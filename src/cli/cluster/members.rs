@@ -12,6 +12,7 @@ use keswick_deployment::DeploymentError;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{RunningCluster, UnknownCluster};
 use keswick_deployment::directory::{ADMIN_ENVIRONMENT, members};
+use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::risk_of_voter_sites;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use serde_json::json;
@@ -23,7 +24,7 @@ use crate::terminal::output::{
     self, print_labeled_error, print_note, report_change, with_warnings,
 };
 use crate::terminal::progress::with_progress;
-use crate::unchecked::Unchecked;
+use crate::unchecked::print_notice;
 
 /// The next step for a cluster that grows from one node to three.
 const THIRD_VOTER: &str =
@@ -209,7 +210,7 @@ pub(super) async fn remove(
         if let Some(member) = status.member(name) {
             warn_if_still_serving(member);
         } else if let Some(failure) = &status_failure {
-            failure.report(&format!("whether {} stops serving", quote(name)));
+            print_notice(failure.notice(&format!("whether {} stops serving", quote(name))));
         }
 
         let line = if is_removed {

@@ -12,6 +12,7 @@ use keswick_base::text::printable::escape_path;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
 use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
+use keswick_deployment::unchecked::Unchecked;
 use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 use zeroize::Zeroizing;
 
@@ -24,7 +25,7 @@ use crate::loaded_directory;
 use crate::runtime::block_on;
 use crate::terminal::output::{Output, Style, print_labeled_error, print_note, print_warnings};
 use crate::terminal::progress::with_progress;
-use crate::unchecked::Unchecked;
+use crate::unchecked::print_notice;
 
 /// Runs `kes cluster root-key new`. With `--config`, outputs the new key only in wrapped form.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
@@ -266,7 +267,9 @@ async fn warn_if_directory_differs(directory: &Path, client: &Client) {
         // The directory belongs to another cluster.
         Ok(None) => {}
         Err(reason) => {
-            Unchecked::Unfinished(reason).report("whether the directory has the new root key");
+            print_notice(
+                Unchecked::Unfinished(reason).notice("whether the directory has the new root key"),
+            );
         }
     }
 }

@@ -5,7 +5,6 @@
 //! string.
 
 pub(crate) mod dev_trust;
-pub(crate) mod rights;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
@@ -27,7 +26,7 @@ use super::args::ConnectionFlags;
 use super::failure::{API_KEY_FILE, ConnectError, Failure};
 use super::terminal::output::print_labeled_error;
 use super::terminal::password;
-use super::terminal::progress::slow_server_notices;
+use super::terminal::progress::{PROGRESS_LINE, slow_server_notices};
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
@@ -193,7 +192,9 @@ fn connection(
         credentials,
     };
 
-    let mut client = Client::new(config).map_err(ConnectError::from)?;
+    let mut client = Client::new(config)
+        .map_err(ConnectError::from)?
+        .with_progress(PROGRESS_LINE);
     if io::stderr().is_terminal() {
         client = client.on_slow_response(slow_server_notices());
     }

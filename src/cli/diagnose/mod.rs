@@ -24,7 +24,9 @@ use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
+use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_deployment::directory::comparison::Comparison;
+use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
@@ -32,14 +34,12 @@ use serde::Serialize;
 use self::args::DiagnoseArgs;
 #[cfg(feature = "aws")]
 use self::store::run as diagnose_store;
-use super::access::default_keys::DefaultKeys;
 use super::args::positional::Arguments;
 use super::failure::Failure;
 use super::terminal::color::When;
 use super::terminal::output::{Output, Style, json, print_note};
 use super::{access, connect};
 use crate::loaded_directory;
-use crate::unchecked::Unchecked;
 
 /// Time limit of the check of the default keys, so that it doesn't delay the rest.
 const DEFAULT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,11 +2,11 @@
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::concurrent_reads::ConcurrentReads;
 use keswick_wire::error::IDENTITY_NOT_FOUND;
 use keswick_wire::identity::IdentityDescription;
 use serde::Serialize;
 
-use crate::concurrent_reads::ConcurrentReads;
 use crate::terminal::output::{Output, Style};
 
 /// An identity with its policy.

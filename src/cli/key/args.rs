@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use keswick_crypto::signing::SigningKeyType;
+use keswick_deployment::concurrent_reads::keys::KEYSTORE_RATE;
 
 use super::import_vault::args::ImportVaultArgs;
 use super::signing::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, parse_key_type};
 use crate::args::duration;
 use crate::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
-use crate::concurrent_reads::keys::KEYSTORE_RATE;
 
 /// The commands under `kes key`.
 #[derive(Subcommand)]

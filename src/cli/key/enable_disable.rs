@@ -4,16 +4,17 @@
 //! `kes key disable` warns if it has disabled such a key.
 
 use keswick_base::text::quoting::quote;
+use keswick_deployment::access::default_keys::DefaultKeys;
 use serde_json::json;
 
 use super::removed_keys::RESTART_ADVICE;
-use crate::access::default_keys::DefaultKeys;
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::report_change;
 use crate::terminal::progress::each_with_progress;
+use crate::unchecked::print_notice;
 use crate::unconfirmed::change_each;
 
 /// Runs `kes key enable` or `kes key disable`.
@@ -61,7 +62,7 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     if !disabled.is_empty() {
         let default_keys = DefaultKeys::find(&client, &disabled).await;
         for name in &disabled {
-            default_keys.warn_if_store_may_need(name);
+            default_keys.warn_if_store_may_need(name, print_notice);
         }
     }
     result

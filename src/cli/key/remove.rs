@@ -6,21 +6,23 @@
 use keswick_base::clock::Timestamp;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::access::default_keys::DefaultKeys;
+use keswick_deployment::concurrent_reads::keys::KeyLocation;
+use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription};
 
 use super::args::KeyRemoveArgs;
 use super::removed_keys::format_hours;
 use super::status::last_use_text;
-use crate::access::default_keys::DefaultKeys;
 use crate::args::positional::Arguments;
-use crate::concurrent_reads::keys::KeyLocation;
 use crate::connect;
+use crate::default_keys::guard;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, is_interactive_session, print_labeled_error, print_stderr};
 use crate::terminal::progress::each_with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
-use crate::unchecked::{OrReport as _, Unchecked};
+use crate::unchecked::OrReport as _;
 
 /// Number of days for which a key counts as recently used. Removing such a key interactively
 /// requires confirmation.
@@ -37,7 +39,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
 
     each_with_progress("Removing", names, async |name| {
         let context = format!("failed to remove key {}: ", quote(name));
-        let may_be_default_key = default_keys.guard(name, args.question.yes, &context)?;
+        let may_be_default_key = guard(&default_keys, name, args.question.yes, &context)?;
         if (is_interactive || may_be_default_key)
             && !args.question.yes
             && !confirm_removal(&client, name, may_be_default_key).await?

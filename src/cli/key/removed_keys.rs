@@ -11,15 +11,16 @@
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
+use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
 use serde_json::json;
 
 use super::args::{KeyPurgeArgs, KeyRestoreArgs};
 use super::signing::is_signing_key;
-use crate::access::default_keys::DefaultKeys;
 use crate::args::ListArgs;
 use crate::args::positional::Arguments;
+use crate::default_keys::guard_purge;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_note, print_stderr, report_change};
 use crate::terminal::question::{can_ask, prompt_yes_no};
@@ -143,9 +144,8 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     }
     let id = id?;
 
-    DefaultKeys::find(&client, &[name])
-        .await
-        .guard_purge(name, args.question.yes, &context)?;
+    let default_keys = DefaultKeys::find(&client, &[name]).await;
+    guard_purge(&default_keys, name, args.question.yes, &context)?;
     if !args.question.yes && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }

@@ -10,6 +10,9 @@ use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_deployment::access::default_keys::DefaultKeys;
+use keswick_deployment::access::rights::Rights;
+use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::diagnosis::NodeReport;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::RestoreOrPurgeRequest;
@@ -22,16 +25,16 @@ use super::removed_keys::{
     RESTART_ADVICE, confirm_or_keep, confirm_purge, report_purge, resolve_deleted_key_id,
 };
 use super::signing::is_signing_key;
-use crate::access::default_keys::DefaultKeys;
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
-use crate::connect::rights::Rights;
+use crate::default_keys::{guard, guard_purge};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
     is_interactive_session, print_labeled_error, print_note, report_change,
 };
 use crate::terminal::question::require_confirmation;
-use crate::unchecked::{OrReport as _, Unchecked};
+use crate::unchecked::OrReport as _;
+use crate::unchecked::print_notice;
 use crate::{connect, unconfirmed};
 
 /// Runs `kes key version`.
@@ -121,11 +124,8 @@ async fn purge_version(args: &KeyVersionPurgeArgs) -> Result<(), Failure> {
     let mut request = version.request(&client, args.id.as_deref()).await?;
     request.skip_member_check = args.members.skip_member_check;
 
-    DefaultKeys::find(&client, &[name]).await.guard_purge(
-        name,
-        args.question.yes,
-        &version.context,
-    )?;
+    let default_keys = DefaultKeys::find(&client, &[name]).await;
+    guard_purge(&default_keys, name, args.question.yes, &version.context)?;
     warn_of_recent_requests(&client, name, number).await;
     if !args.question.yes && !confirm_purge(subject).await? {
         return Ok(());
@@ -175,11 +175,10 @@ impl<'a> SelectedVersion<'a> {
         })
     }
 
-    /// Applies [`DefaultKeys::guard`] to the key of this version.
+    /// Applies [`guard`] to the key of this version.
     async fn guard_default_key(&self, client: &Client, has_yes: bool) -> Result<bool, Failure> {
-        DefaultKeys::find(client, &[self.name])
-            .await
-            .guard(self.name, has_yes, &self.context)
+        let default_keys = DefaultKeys::find(client, &[self.name]).await;
+        guard(&default_keys, self.name, has_yes, &self.context)
     }
 
     /// Builds the request to restore or purge this version. With `id_prefix`, the version belongs
@@ -321,7 +320,7 @@ async fn warn_of_recent_requests(client: &Client, name: &str, number: u32) {
         return;
     };
     if let Some(reason) = &nodes.why_incomplete {
-        reason.report(QUESTION);
+        print_notice(reason.notice(QUESTION));
     }
 
     let problems = nodes.reports.iter().flat_map(|report| &report.clients);

@@ -15,6 +15,7 @@ use keswick_base::secret::SecretString;
 use keswick_base::secret_path::{InvalidSecretPath, SecretPath, is_valid_folder};
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::unchecked::Unchecked;
 use keswick_http_client::RemoteError;
 use keswick_providers::vault::{KvMetadata, KvSettings, KvSource, KvVersionMetadata};
 use keswick_wire::kv::{ListedSecret, ListingKind};
@@ -25,7 +26,7 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::{print_labeled_error, print_note};
-use crate::unchecked::Unchecked;
+use crate::unchecked::print_notice;
 use crate::vault_source::{CopyError, CopyOutcome, CopyResult, copy_all, note_only_in_cluster};
 
 const COMMAND: &str = "kes kv import-vault";
@@ -57,7 +58,9 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
     // warning, so continue without them.
     match source.settings().await {
         Ok(settings) => warn_of_settings(mount, &settings),
-        Err(error) => Unchecked::Unavailable(error.to_string()).report("the mount's settings"),
+        Err(error) => {
+            print_notice(Unchecked::Unavailable(error.to_string()).notice("the mount's settings"))
+        }
     }
 
     let removed = if args.source.include_removed {

@@ -15,6 +15,9 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::{decoding, user_input};
 use keswick_client::{Client, ClientError};
+use keswick_deployment::access::default_keys;
+use keswick_deployment::access::rights::{existing_identity, existing_policy};
+use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::message_texts::is_policy_in_use;
 use keswick_wire::policy::{Patterns, PolicyResponse};
@@ -24,15 +27,15 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::access::admins::note_remaining_grants;
-use crate::access::{default_keys, overlap};
+use crate::access::overlap;
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
-use crate::connect::rights::{existing_identity, existing_policy};
 use crate::failure::{Failure, OrFailure};
 use crate::identity::assignments;
 use crate::terminal::output::{print_labeled_error, report_change};
-use crate::unchecked::{OrReport as _, Unchecked};
+use crate::unchecked::OrReport as _;
+use crate::unchecked::print_notice;
 use crate::unconfirmed::{self, change_each};
 
 /// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and
@@ -341,7 +344,7 @@ pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
             }
             // The lookup has failed or timed out, as opposed to being denied.
             Err(unchecked) if unchecked.is_unfinished() => {
-                unchecked.report("whether the identity was an admin");
+                print_notice(unchecked.notice("whether the identity was an admin"));
             }
             // Either the identity had no access, or the user may not describe identities. Such a
             // user is not an admin, and so can't have removed one.

@@ -2,13 +2,14 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
+use std::future::pending;
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use keswick_base::text::duration::display_seconds;
-use keswick_client::Client;
+use keswick_client::{Client, Progress};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -21,6 +22,10 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shortest time between two notices about the same slow server.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Shows the activities of other crates like [`with_progress_details`].
+pub(crate) const PROGRESS_LINE: Progress =
+    Progress(|activity, details| Box::pin(with_progress_details(activity, details, pending())));
 
 /// Awaits `work`. If standard error is a terminal, shows a line there with `activity` and the
 /// elapsed time, and erases it at the end.
@@ -53,11 +58,7 @@ pub(crate) async fn with_count<T>(
     total: usize,
     work: impl Future<Output = T>,
 ) -> T {
-    let count = || match total {
-        0 | 1 => String::new(),
-        _ => format!(", {} of {total}", done.get()),
-    };
-    with_progress_details(activity, count, work).await
+    PROGRESS_LINE.counting(activity, done, total, work).await
 }
 
 /// Runs `step` for one of the `items` after another until it fails, and shows the progress like

@@ -5,15 +5,17 @@
 //! removal.
 
 use keswick_client::ClientError;
+use keswick_deployment::access::default_keys;
+use keswick_deployment::access::preset::default_key_rule;
+use keswick_deployment::unchecked::Unchecked;
 
 use super::plan::Plan;
 use super::{Grant, indented};
 use crate::access::credentials::{ClientSettings, Written};
-use crate::access::default_keys;
-use crate::access::preset::default_key_rule;
+use crate::access::key_protection;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
-use crate::unchecked::Unchecked;
+use crate::unchecked::print_notice;
 
 /// What a grant has done.
 pub(super) struct Outcome {
@@ -44,7 +46,7 @@ impl Grant<'_> {
         // the policy, because no later command would know them.
         if let Some(key) = default_key {
             for former in &plan.former_default_keys {
-                protections.extend(default_keys::protect_former(self.client, former, key).await?);
+                protections.extend(key_protection::protect_former(self.client, former, key).await?);
             }
         }
 
@@ -80,7 +82,7 @@ impl Grant<'_> {
         };
 
         match default_keys::existing_key(self.client, name).await {
-            Ok(Some(key)) => default_keys::protect(self.client, name, &key).await,
+            Ok(Some(key)) => key_protection::protect(self.client, name, &key).await,
             // Never create the key here: it would take the name of a store's real key.
             Ok(None) if plan.is_first() => Err(self.refused(&format!(
                 "the default key '{name}' does not exist, and nothing was changed.\n\
@@ -95,7 +97,10 @@ impl Grant<'_> {
                  this command. If MinIO runs with another key, name that in '--default-key'"
             ))),
             Err(error) if error.status() == Some(403) => {
-                Unchecked::from(error).report("whether the default key exists and is protected");
+                print_notice(
+                    Unchecked::from(error)
+                        .notice("whether the default key exists and is protected"),
+                );
                 Ok(Vec::new())
             }
             Err(error) => {

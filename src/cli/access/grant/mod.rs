@@ -13,11 +13,12 @@ use std::path::Path;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
+use keswick_deployment::access::preset::{self, Preset};
+use keswick_deployment::access::secrets;
 
 use super::args::GrantArgs;
 use super::credentials::Credentials;
-use super::preset::{self, Preset};
-use super::{admins, application, secrets, usual_directory};
+use super::{admins, application, usual_directory};
 use crate::args::positional::Arguments;
 use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory::connect_to_all;
@@ -74,7 +75,12 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     warn_of_expanded_patterns(client, &keys).await;
     if !kv.is_empty() {
         let mounts = client.kv_mounts().await.or_failure(&context)?;
-        secrets::warn_of_mistakes(&kv, &mounts);
+        for mistake in kv
+            .iter()
+            .filter_map(|pattern| secrets::mistake(pattern, &mounts))
+        {
+            print_labeled_error("WARNING:", &mistake);
+        }
     }
 
     let identity = credentials.key.identity();

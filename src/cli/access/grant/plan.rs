@@ -15,6 +15,10 @@ use std::collections::BTreeSet;
 
 use keswick_base::text::quoting::quote;
 use keswick_client::ClientError;
+use keswick_deployment::access::default_keys;
+use keswick_deployment::access::preset::{
+    SIDECAR_RULE, creation_rule, default_key_rule, recorded_default_key,
+};
 use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
@@ -23,10 +27,10 @@ use super::wanted::Wanted;
 use super::{Grant, indented, usage, usual_directory};
 use crate::access::client_kind::ClientKind;
 use crate::access::credentials::Credentials;
-use crate::access::preset::{SIDECAR_RULE, creation_rule, default_key_rule, recorded_default_key};
+use crate::access::key_protection;
+use crate::access::overlap;
 use crate::access::trust::Servers;
 use crate::access::variable_files::VariableFiles;
-use crate::access::{default_keys, overlap};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
 
@@ -89,7 +93,7 @@ impl Grant<'_> {
             wanted.warn_of_withdrawn_keys(self.client, policy).await;
         }
         if !wanted.may_be_minio() {
-            default_keys::warn_of_dropped(policy.as_ref(), &credentials.variables);
+            key_protection::warn_of_dropped(policy.as_ref(), &credentials.variables);
         }
 
         let looks_like_new_store = wanted.may_be_minio()

@@ -13,15 +13,16 @@
 //! forwards its requests to the cluster.
 
 use keswick_access::authz::policy::Policy;
+use keswick_deployment::access::preset::{self, Preset, SIDECAR_RULE};
+use keswick_deployment::access::{default_keys, secrets};
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
 
 use crate::access::client_kind::ClientKind;
-use crate::access::preset::{self, Preset, SIDECAR_RULE};
+use crate::access::sidecar;
 use crate::access::variable_files::VariableFiles;
-use crate::access::{default_keys, secrets, sidecar};
 
 /// What the application has after the command.
 pub(super) struct Wanted {

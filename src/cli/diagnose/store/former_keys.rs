@@ -14,14 +14,15 @@
 use std::time::Duration;
 
 use keswick_client::{Client, ClientError};
+use keswick_deployment::access::default_keys::DefaultKeys;
+use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
 use keswick_diagnosis::{Finding, Severity};
 use keswick_wire::key::{KeyDescription, KeyState};
 use tokio::time::timeout;
 
 use super::checklist::Outcome;
 use super::settings::StoreSettings;
-use crate::access::default_keys::DefaultKeys;
-use crate::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
+use crate::unchecked::print_notice;
 
 /// Timeout of the search, which takes one request for each key of the cluster.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,7 +75,7 @@ impl FormerKeys {
 
             // This call prints a warning for a key that a store may need, and returns `true`. It
             // also returns `true` if the lookup has failed or timed out.
-            let may_be_needed_by_a_store = default_keys.warn_if_store_may_need(&name);
+            let may_be_needed_by_a_store = default_keys.warn_if_store_may_need(&name, print_notice);
             if may_be_needed_by_a_store {
                 self.disabled.push(name);
             }

@@ -74,7 +74,7 @@ impl StoreReport {
         use keswick_providers::aws::inspection::{KeyServer, KmsStatus};
 
         use super::settings::KeyTest;
-        use crate::concurrent_reads::keys::KeystoreThrottle;
+        use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
 
         let name = || "minio-default".to_owned();
         let default_key = ClusterKey::protected(&name(), /* has_removed_key */ false);

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_base::os::files::FileError;
+use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
 use keswick_providers::aws::inspection::{
     Gap, InspectedStore, ObjectReading, ObjectState, ObjectVersion, Obstacle, PageMarker,
     VersionPage,
@@ -27,7 +28,6 @@ use super::journal::{Journal, PageRecord};
 use super::outages::{Outages, is_rejection};
 use super::problem_file::ProblemFile;
 use super::settings::StoreSettings;
-use crate::concurrent_reads::keys::KeystoreThrottle;
 use crate::diagnose::args::DiagnoseArgs;
 
 /// Number of entries in a page of a listing.

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_client::Client;
+use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
 use keswick_providers::aws::inspection::{BucketRule, Gap, InspectedStore, KeyServer, KmsStatus};
 
 use super::log::{self, Logs};
 use super::target::Scope;
-use crate::concurrent_reads::keys::KeystoreThrottle;
 use crate::diagnose::args::DiagnoseArgs;
 
 /// The result of letting MinIO try one of its keys.

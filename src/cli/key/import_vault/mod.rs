@@ -15,12 +15,12 @@ use std::fmt::Display;
 
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use keswick_providers::vault::TransitSource;
 use keswick_wire::key::KeyDescription;
 
 use self::args::ImportVaultArgs;
 use self::copy::Copier;
-use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use crate::connect;
 use crate::failure::Failure;
 use crate::glob::Glob;

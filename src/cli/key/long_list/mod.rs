@@ -5,13 +5,13 @@ mod unused;
 
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::concurrent_reads::keys::describe_each;
 use keswick_wire::error::{KEY_NOT_FOUND, NOT_ALLOWED};
 use keswick_wire::key::KeyDescription;
 
 use self::printer::Printer;
 use self::unused::UnusedFilter;
 use super::args::KeyListArgs;
-use crate::concurrent_reads::keys::describe_each;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::print_note;
 

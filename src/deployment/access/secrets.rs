@@ -6,10 +6,8 @@ use keswick_base::text::user_input;
 use keswick_wire::kv::SecretRight;
 use keswick_wire::policy::PolicyResponse;
 
-use crate::terminal::output::print_labeled_error;
-
 /// Splits the values of `--kv` into patterns, or returns the message of a usage error.
-pub(super) fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {
+pub fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {
     let patterns = lists
         .iter()
         .flat_map(|list| user_input::split_list(list))
@@ -36,14 +34,14 @@ fn is_valid_pattern(pattern: &str) -> bool {
 }
 
 /// Returns the rules that allow everything on the secrets that match `patterns`.
-pub(super) fn rules(patterns: &[&str]) -> impl Iterator<Item = String> {
+pub fn rules(patterns: &[&str]) -> impl Iterator<Item = String> {
     patterns
         .iter()
         .flat_map(|pattern| SecretRight::ALL.map(|right| [right.path(), pattern].concat()))
 }
 
 /// Returns the patterns of the secrets on which `policy` allows everything.
-pub(super) fn patterns_of(policy: &PolicyResponse) -> Vec<&str> {
+pub fn patterns_of(policy: &PolicyResponse) -> Vec<&str> {
     let allow = &policy.allow.0;
     allow
         .iter()
@@ -52,18 +50,8 @@ pub(super) fn patterns_of(policy: &PolicyResponse) -> Vec<&str> {
         .collect()
 }
 
-/// Warns of `patterns` that probably match no request for one of the KV `mounts`.
-pub(super) fn warn_of_mistakes(patterns: &[&str], mounts: &[String]) {
-    for mistake in patterns
-        .iter()
-        .filter_map(|pattern| mistake(pattern, mounts))
-    {
-        print_labeled_error("WARNING:", &mistake);
-    }
-}
-
 /// Says why `pattern` probably matches no request for one of the KV `mounts`, if that is so.
-pub(super) fn mistake(pattern: &str, mounts: &[String]) -> Option<String> {
+pub fn mistake(pattern: &str, mounts: &[String]) -> Option<String> {
     // A pattern such as `sec*` matches all secrets of the mount `secret`.
     let is_matched_whole = |mount: &String| {
         let start = pattern.strip_suffix('*');

@@ -14,19 +14,19 @@ use tokio::time::sleep;
 
 use super::ConcurrentReads;
 use super::pace::Pace;
-use crate::connect::rights::Rights;
+use crate::access::rights::Rights;
 
 /// Number of keys that are read from an external keystore each second, unless the user chooses
 /// another rate. The rate is fixed, because no keystore reports its quota in advance, and Vault can
 /// block all requests for a while once the quota is used up.
-pub(crate) const KEYSTORE_RATE: u32 = 25;
+pub const KEYSTORE_RATE: u32 = 25;
 
 /// Maximum number of keys that are described without asking where they are stored.
 const FEW_KEYS_MAX: usize = 8;
 
 /// Where a server keeps its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KeyLocation {
+pub enum KeyLocation {
     /// In a cluster, in files or in memory.
     Local,
     /// In a service that may have a quota.
@@ -37,7 +37,7 @@ pub(crate) enum KeyLocation {
 
 impl KeyLocation {
     /// Queries the status of a server, if the user has the right to.
-    pub(crate) async fn of(client: &Client) -> Self {
+    pub async fn of(client: &Client) -> Self {
         let kind = async {
             let rights = Rights::of(client).await.ok()?;
             rights.require(routes::STATUS, "").ok()?;
@@ -55,19 +55,20 @@ impl KeyLocation {
 
 /// Limits the rate of requests that reach the keystore through another program, such as MinIO.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct KeystoreThrottle {
-    pub(crate) is_active: bool,
+pub struct KeystoreThrottle {
+    /// Whether requests are delayed.
+    pub is_active: bool,
 }
 
 impl KeystoreThrottle {
     /// Returns the throttle for requests that need `key_count` keys from the server of `client`.
-    pub(crate) async fn new(client: &Client, key_count: usize) -> Self {
+    pub async fn new(client: &Client, key_count: usize) -> Self {
         let is_active = may_exceed_quota(client, key_count).await;
         Self { is_active }
     }
 
     /// Waits until a request for the next key may start.
-    pub(crate) async fn wait(self) {
+    pub async fn wait(self) {
         if self.is_active {
             sleep(Duration::from_secs(1) / KEYSTORE_RATE).await;
         }
@@ -85,7 +86,7 @@ async fn may_exceed_quota(client: &Client, key_count: usize) -> bool {
 /// # Errors
 ///
 /// The first error of `receive`.
-pub(crate) async fn describe_each<'n, E>(
+pub async fn describe_each<'n, E>(
     client: &Client,
     names: &'n [String],
     rate: u32,

@@ -14,14 +14,14 @@ use crate::unchecked::Unchecked;
 
 /// What the user of a command may request. The default allows nothing.
 #[derive(Default)]
-pub(crate) struct Rights {
+pub struct Rights {
     is_admin: bool,
     policy: Policy,
 }
 
 impl Rights {
     /// Queries the rights of the identity of `client`.
-    pub(crate) async fn of(client: &Client) -> Result<Self, ClientError> {
+    pub async fn of(client: &Client) -> Result<Self, ClientError> {
         match client.describe_self().await {
             Ok(user) => Ok(Self {
                 is_admin: user.admin,
@@ -33,7 +33,7 @@ impl Rights {
     }
 
     /// Checks that the user may request `route` for the key or policy `name`.
-    pub(crate) fn require(&self, route: &str, name: &str) -> Result<(), Unchecked> {
+    pub fn require(&self, route: &str, name: &str) -> Result<(), Unchecked> {
         let path = [route, name].concat();
         if self.is_admin || self.policy.allows(&path) {
             Ok(())
@@ -46,7 +46,7 @@ impl Rights {
 }
 
 /// Returns the policy `name`, or `None` if it doesn't exist.
-pub(crate) async fn existing_policy(
+pub async fn existing_policy(
     client: &Client,
     name: &str,
 ) -> Result<Option<PolicyResponse>, Unchecked> {
@@ -60,7 +60,7 @@ pub(crate) async fn existing_policy(
 }
 
 /// Describes `identity`. Returns `None` if it has no access.
-pub(crate) async fn existing_identity(
+pub async fn existing_identity(
     client: &Client,
     identity: &str,
 ) -> Result<Option<IdentityDescription>, Unchecked> {

@@ -20,14 +20,14 @@ use keswick_wire::routes;
 use super::secrets;
 
 /// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
-pub(super) const SIDECAR_RULE: &str = routes::STATUS;
+pub const SIDECAR_RULE: &str = routes::STATUS;
 
 /// The key with which RustFS checks the health of its key server.
-pub(super) const RUSTFS_PROBE_KEY: &str = "rustfs-internal-kms-probe";
+pub const RUSTFS_PROBE_KEY: &str = "rustfs-internal-kms-probe";
 
 /// The kind of application, which decides what it may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Preset {
+pub enum Preset {
     /// Encrypts and decrypts with existing keys.
     Encrypt,
     /// MinIO or one of its forks, which also creates its keys.
@@ -68,7 +68,8 @@ impl Preset {
         Self::Admin,
     ];
 
-    pub(super) fn name(self) -> &'static str {
+    /// Returns the value of `--preset` that selects this preset.
+    pub fn name(self) -> &'static str {
         match self {
             Self::Encrypt => "encrypt",
             Self::Sign => "sign",
@@ -81,7 +82,7 @@ impl Preset {
     }
 
     /// Returns the preset that gives exactly the rules of `policy`, or `None` for a custom policy.
-    pub(super) fn of(policy: &PolicyResponse) -> Option<Self> {
+    pub fn of(policy: &PolicyResponse) -> Option<Self> {
         // An object store may not create its current or its former default keys.
         let has_denials = !policy.deny.is_empty();
         if policy.allow.is_empty() || policy.deny.0.len() != uncreatable_keys(&policy.deny).count()
@@ -117,7 +118,7 @@ impl Preset {
     ///
     /// `encrypt` is always accepted, because it is the default. Another preset is accepted only if
     /// the policy has all its rules. Otherwise, this returns a usage error.
-    pub(super) fn underlying(policy: &PolicyResponse) -> Result<Self, &'static str> {
+    pub fn underlying(policy: &PolicyResponse) -> Result<Self, &'static str> {
         let keys = keys_of(policy);
         if keys.is_empty() {
             return Ok(Self::Encrypt);
@@ -139,7 +140,7 @@ impl Preset {
     }
 
     /// Returns the paths that the application may request for the `keys` and the KV `secrets`.
-    pub(super) fn allowed_paths(self, keys: &[&str], secrets: &[&str]) -> Patterns {
+    pub fn allowed_paths(self, keys: &[&str], secrets: &[&str]) -> Patterns {
         let list_all = format!("{}*", routes::KEY_LIST);
         let (key_routes, fixed_paths): (&[&str], &[&str]) = match self {
             Self::Encrypt => (
@@ -207,7 +208,7 @@ impl Preset {
 
 /// Returns whether the custom `policy` may be that of a MinIO: it allows data keys, and a route
 /// that MinIO requests but that other applications don't need.
-pub(super) fn may_be_of_minio(policy: &PolicyResponse) -> bool {
+pub fn may_be_of_minio(policy: &PolicyResponse) -> bool {
     let rules = Policy::new(policy.allow.0.clone(), policy.deny.0.clone());
     let key = default_key(keys_of(policy).first().unwrap_or(&"*"));
 
@@ -221,7 +222,7 @@ pub(super) fn may_be_of_minio(policy: &PolicyResponse) -> bool {
 /// Each preset with keys allows one of three routes for exactly these patterns: `generate`
 /// (`encrypt` and `object-store`), `sign` (`sign`) or `rotate` (`rustfs`). The patterns come from
 /// the first of these routes that has rules.
-pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
+pub fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
     let keys_for = |operation| {
         policy
             .allow
@@ -250,7 +251,7 @@ fn is_valid_pattern(pattern: &str) -> bool {
 }
 
 /// Splits the values of `--keys` into patterns, or returns the message of a usage error.
-pub(super) fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
+pub fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
     let patterns = lists
         .iter()
         .flat_map(|list| user_input::split_list(list))
@@ -267,7 +268,7 @@ pub(super) fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
 
 /// Derives the name of an object store's default key from a key `pattern`, so that the name matches
 /// the pattern: `minio*` and `minio-*` both yield `minio-default`.
-pub(super) fn default_key(pattern: &str) -> String {
+pub fn default_key(pattern: &str) -> String {
     match pattern.strip_suffix('*') {
         None => pattern.to_owned(),
         Some(start) if start.ends_with(char::is_alphanumeric) => format!("{start}-default"),
@@ -277,7 +278,7 @@ pub(super) fn default_key(pattern: &str) -> String {
 
 /// Returns the key patterns for which `policy` has all rules of the preset `object-store`, whatever
 /// other rules it has.
-pub(super) fn object_store_keys(policy: &PolicyResponse) -> Vec<&str> {
+pub fn object_store_keys(policy: &PolicyResponse) -> Vec<&str> {
     let mut keys = keys_of(policy);
     keys.retain(|key| {
         let rules = Preset::ObjectStore.allowed_paths(&[key], &[]);
@@ -288,18 +289,18 @@ pub(super) fn object_store_keys(policy: &PolicyResponse) -> Vec<&str> {
 
 /// Returns the rule that records `key` as an object store's default key. A policy has no field for
 /// that, so the name is stored in a rule that allows listing this key.
-pub(super) fn default_key_rule(key: &str) -> String {
+pub fn default_key_rule(key: &str) -> String {
     format!("{}{key}", routes::KEY_LIST)
 }
 
 /// Returns the `deny` rule that makes MinIO exit if its default `key` is missing. MinIO would
 /// otherwise create another key, and store plain text.
-pub(super) fn creation_rule(key: &str) -> String {
+pub fn creation_rule(key: &str) -> String {
     format!("{}{key}", routes::KEY_CREATE)
 }
 
 /// Iterates over the keys that have a [`creation_rule`] in `deny`.
-pub(super) fn uncreatable_keys(deny: &Patterns) -> impl Iterator<Item = &str> {
+pub fn uncreatable_keys(deny: &Patterns) -> impl Iterator<Item = &str> {
     deny.0
         .iter()
         .filter_map(|rule| rule.strip_prefix(routes::KEY_CREATE))
@@ -310,7 +311,7 @@ pub(super) fn uncreatable_keys(deny: &Patterns) -> impl Iterator<Item = &str> {
 ///
 /// A hand-written rule may look the same. So the rule counts only beside the key's
 /// [`creation_rule`], or beside a rule for listing all keys, which makes it useless otherwise.
-pub(super) fn recorded_default_key(policy: &PolicyResponse) -> Option<&str> {
+pub fn recorded_default_key(policy: &PolicyResponse) -> Option<&str> {
     let listed = policy
         .allow
         .0
@@ -325,7 +326,7 @@ pub(super) fn recorded_default_key(policy: &PolicyResponse) -> Option<&str> {
 }
 
 /// Parses the value of `--default-key`.
-pub(super) fn parse_key_name(text: &str) -> Result<String, &'static str> {
+pub fn parse_key_name(text: &str) -> Result<String, &'static str> {
     is_valid_key_name(text)
         .then(|| text.to_owned())
         .ok_or("must be the name of one key")

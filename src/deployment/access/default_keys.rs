@@ -1,4 +1,4 @@
-//! Finds and protects the default keys of object stores.
+//! Finds the default keys of object stores.
 //!
 //! MinIO encrypts its configuration with its default key. If it can't decrypt that at its start, it
 //! ignores `MINIO_KMS_AUTO_ENCRYPTION`, and may store new objects unencrypted. The key servers
@@ -17,7 +17,7 @@ use keswick_access::authz::policy::Policy;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_wire::error::KEY_NOT_FOUND;
-use keswick_wire::key::{KeyDescription, KeyEditRequest};
+use keswick_wire::key::KeyDescription;
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
@@ -25,12 +25,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::policies::{Policies, SEARCH_TIMEOUT, rules_of};
 use super::preset::{Preset, creation_rule, default_key, object_store_keys, recorded_default_key};
-use super::variable_files::VariableFiles;
 use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
-use crate::failure::{Failure, OrFailure as _};
-use crate::terminal::output::print_labeled_error;
-use crate::terminal::question::require_confirmation;
-use crate::unchecked::{OrReport as _, Unchecked};
+use crate::unchecked::{Notice, Unchecked};
 
 /// Whether a key is protected against removal.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +54,7 @@ struct DependentStore<'a> {
 }
 
 /// What is known about the default keys of the object stores.
-pub(crate) struct DefaultKeys {
+pub struct DefaultKeys {
     /// Policies of the object stores.
     stores: Policies,
     /// Protection of each key whose lookup has succeeded.
@@ -72,7 +68,7 @@ pub(crate) struct DefaultKeys {
 impl DefaultKeys {
     /// Reads what [`Self::warn_if_store_may_need`] needs for the keys `names`, as far as the time
     /// and the user's rights allow.
-    pub(crate) async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
+    pub async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
         let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
 
         // A former default key can be recognized only by its protection, which it has received from
@@ -137,13 +133,13 @@ impl DefaultKeys {
         }
     }
 
-    /// Warns if an object store may need the key `name`, or if that could not be checked.
+    /// Calls `notify` if an object store may need the key `name`, or if that could not be checked.
     ///
     /// Returns whether the user should confirm before the key is made unusable:
     ///
     /// * `true` if a store may need the key, or if the check has failed or timed out.
     /// * `false` if no store needs the key, or if this user or server can never run the check.
-    pub(crate) fn warn_if_store_may_need(&self, name: &str) -> bool {
+    pub fn warn_if_store_may_need(&self, name: &str, notify: impl Fn(Notice)) -> bool {
         if let Some(store) = self
             .store_with_default_key(name)
             .or_else(|| self.store_with_former_key(name))
@@ -160,7 +156,7 @@ impl DefaultKeys {
                 quote(name),
                 quote(store.name)
             );
-            print_labeled_error("WARNING:", &warning);
+            notify(Notice::Warning(warning));
             return true;
         }
 
@@ -170,39 +166,10 @@ impl DefaultKeys {
         // A command may check many keys, but reports a gap only once.
         let was_reported = self.has_reported_gap.replace(true);
         if !was_reported {
-            gap.report("whether this affects the default key of an object store");
+            notify(gap.notice("whether this affects the default key of an object store"));
         }
         // A check is "unfinished" if it has failed or timed out.
         gap.is_unfinished()
-    }
-
-    /// Like [`Self::warn_if_store_may_need`], but fails if the key needs a confirmation that
-    /// neither `--yes` nor a user at a terminal can give. `context` is the start of the error
-    /// message.
-    pub(crate) fn guard(&self, name: &str, has_yes: bool, context: &str) -> Result<bool, Failure> {
-        let needs_confirmation = self.warn_if_store_may_need(name);
-        if needs_confirmation {
-            require_confirmation("an object store may need it", has_yes, context)?;
-        }
-        Ok(needs_confirmation)
-    }
-
-    /// Like [`Self::guard`], for a purge. That can't be undone, so it needs a confirmation for
-    /// every key of an object store.
-    pub(crate) fn guard_purge(
-        &self,
-        name: &str,
-        has_yes: bool,
-        context: &str,
-    ) -> Result<(), Failure> {
-        self.guard(name, has_yes, context)?;
-        match self.store_that_decrypts_with(name) {
-            Some(store) => {
-                let reason = format!("the object store {} may have objects of it", quote(store));
-                require_confirmation(&reason, has_yes, context)
-            }
-            None => Ok(()),
-        }
     }
 
     /// Returns why it is unknown whether a store needs the key `name`, or `None` if that is known.
@@ -250,7 +217,7 @@ impl DefaultKeys {
     }
 
     /// Returns the first object store that may decrypt with the key `name`, if there is one.
-    fn store_that_decrypts_with(&self, name: &str) -> Option<&str> {
+    pub fn store_that_decrypts_with(&self, name: &str) -> Option<&str> {
         let decrypt = [routes::KEY_DECRYPT, name].concat();
         self.stores
             .found
@@ -262,7 +229,7 @@ impl DefaultKeys {
     /// Returns the object stores that may create their default key again, or whose default key
     /// lacks a protection although the keystore `can_protect` it. Searches for at most `limit`, and
     /// also returns why other stores may be missing.
-    pub(crate) async fn unprotected_stores(
+    pub async fn unprotected_stores(
         client: &Client,
         can_protect: bool,
         limit: Duration,
@@ -302,7 +269,7 @@ impl DefaultKeys {
 }
 
 /// Describes the key `name`. Returns `None` if it doesn't exist.
-pub(super) async fn existing_key(
+pub async fn existing_key(
     client: &Client,
     name: &str,
 ) -> Result<Option<KeyDescription>, ClientError> {
@@ -327,10 +294,7 @@ fn candidates(policy: &PolicyResponse) -> Vec<String> {
 }
 
 /// Returns the default key that the `old` policy denies creating, if the `new` rules don't.
-pub(crate) fn unguarded_by<'a>(
-    old: &'a PolicyResponse,
-    new: &WritePolicyRequest,
-) -> Option<&'a str> {
+pub fn unguarded_by<'a>(old: &'a PolicyResponse, new: &WritePolicyRequest) -> Option<&'a str> {
     let new = Policy::new(new.allow.0.clone(), new.deny.0.clone());
     recorded_default_key(old)
         .filter(|key| !may_create_default_key(old) && new.allows(creation_rule(key)))
@@ -346,132 +310,11 @@ fn may_create_default_key(store: &PolicyResponse) -> bool {
 /// Returns the default key that `policy` records, or else the one that follows from its only key
 /// pattern. Returns `None` if it could be several keys, or if the policy is not known to be that of
 /// an object store.
-pub(super) fn of_policy(policy: &PolicyResponse) -> Option<String> {
+pub fn of_policy(policy: &PolicyResponse) -> Option<String> {
     let is_object_store =
         recorded_default_key(policy).is_some() || Preset::of(policy) == Some(Preset::ObjectStore);
     match &candidates(policy)[..] {
         [only_key] if is_object_store => Some(only_key.clone()),
         _ => None,
     }
-}
-
-/// Warns that a grant for another kind of client drops the default key, if the `policy` or the
-/// `files` have one.
-pub(super) fn warn_of_dropped(policy: Option<&PolicyResponse>, files: &VariableFiles) {
-    let recorded = policy.and_then(recorded_default_key);
-    let implied = policy.and_then(of_policy);
-    let in_files = files.default_keys().first().copied();
-
-    if let Some(key) = recorded.or(in_files).or(implied.as_deref()) {
-        let warning = format!(
-            "this grant drops the object store's default key '{key}', so 'kes key rm' will not \
-             warn of it, and a later grant may choose another one. To bring it back, grant with \
-             '--preset object-store --default-key {key}'"
-        );
-        print_labeled_error("WARNING:", &warning);
-    }
-}
-
-/// Warns that the default key changes from `former` to `new`, and protects `former` against
-/// removal. Returns the change, or `None` if the key was protected already or can't be protected.
-/// Fails if the server doesn't respond, so that a repeated command can still protect the key.
-pub(super) async fn protect_former(
-    client: &Client,
-    former: &str,
-    new: &str,
-) -> Result<Option<String>, Failure> {
-    // `Ok(true)` means that this call has protected the key, and `Ok(false)` that it was protected
-    // before.
-    let newly_protected = match client.describe_key_with_versions(former).await {
-        Ok(key) if key.deletion_protected => Ok(false),
-        Ok(_) => forbid_removal(client, former).await.map(|()| true),
-        Err(error) => Err(error),
-    };
-
-    let is_changed = matches!(newly_protected, Ok(true));
-    let state = match newly_protected {
-        Ok(_) => "It is protected against removal".to_owned(),
-        Err(error) if error.is_api(404, KEY_NOT_FOUND) => "It does not exist".to_owned(),
-        Err(error) if is_permanent(&error) => {
-            format!("This command cannot protect it against removal: {error}")
-        }
-        Err(error) => {
-            let context = format!("failed to protect the former default key '{former}': ");
-            return Err(error).or_failure(&context);
-        }
-    };
-    let warning = format!(
-        "the default key changes from '{former}' to '{new}'. If MinIO has ever run with \
-         '{former}', it needs that key and the access to it for good, or it may store new objects \
-         unencrypted. {state}"
-    );
-    print_labeled_error("WARNING:", &warning);
-
-    Ok(is_changed.then(|| format!("protected the former default key {former} against removal")))
-}
-
-/// Returns whether `error` would recur if the command were repeated.
-fn is_permanent(error: &ClientError) -> bool {
-    error
-        .status()
-        .is_some_and(|status| status < 500 || status == 501)
-}
-
-async fn forbid_removal(client: &Client, name: &str) -> Result<(), ClientError> {
-    let edit = KeyEditRequest {
-        deletion_allowed: Some(false),
-        ..KeyEditRequest::default()
-    };
-    client.edit_key(name, &edit).await
-}
-
-/// Protects the existing `key` against removal where the keystore can, and returns what has
-/// changed.
-///
-/// If a node is configured to decrypt without a quorum, this also marks the key as *essential*.
-/// Without a quorum, such a node encrypts only with essential keys, and MinIO must encrypt with its
-/// default key in order to start.
-pub(super) async fn protect(
-    client: &Client,
-    name: &str,
-    key: &KeyDescription,
-) -> Result<Vec<String>, Failure> {
-    let mut changes = Vec::new();
-    if !key.deletion_protected {
-        let context = format!("failed to protect the default key {}: ", quote(name));
-        match forbid_removal(client, name).await {
-            Ok(()) => changes.push(format!("protected the key {name} against removal")),
-            // The keystore can't protect keys.
-            Err(error) if matches!(error.status(), Some(404 | 501)) => return Ok(changes),
-            Err(error) if is_permanent(&error) => {
-                print_labeled_error("WARNING:", &format!("{context}{error}"));
-                return Ok(changes);
-            }
-            Err(error) => return Err(error).or_failure(&context),
-        }
-    }
-
-    let context = format!(
-        "the key {} is protected, but may not be essential: ",
-        quote(name)
-    );
-    // The survey has the report of the responding server, and of each member that it has reached.
-    let survey = client.survey_any().await;
-    let Some(survey) = survey.or_report("whether the default key must be essential") else {
-        return Ok(changes);
-    };
-    let lacks_mark = survey
-        .members
-        .iter()
-        .filter_map(|member| member.report.as_ref())
-        .chain([&survey.server])
-        .filter_map(|report| report.cluster.as_ref())
-        .any(|node| {
-            node.decrypts_without_quorum && !node.essential_keys.iter().any(|key| key == name)
-        });
-    if lacks_mark {
-        client.add_essential_key(name).await.or_failure(&context)?;
-        changes.push(format!("made the key {name} essential"));
-    }
-    Ok(changes)
 }

@@ -8,7 +8,7 @@
 //! overload. For requests that reach an external keystore, it also has a maximum rate from the
 //! start.
 
-pub(crate) mod keys;
+pub mod keys;
 mod pace;
 
 use std::cell::{Cell, RefCell};
@@ -20,7 +20,6 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::pace::Pace;
-use crate::terminal::progress::with_count;
 
 /// Maximum number of requests in flight. One HTTP/2 connection has room for 250.
 const IN_FLIGHT_MAX: usize = 64;
@@ -36,7 +35,7 @@ const RETRY_PAUSES: [u64; 4] = [1, 2, 4, 8];
 const KEYSTORE_RETRY_PAUSES: [u64; 6] = [1, 2, 4, 8, 16, 32];
 
 /// The requests for one list of names.
-pub(crate) struct ConcurrentReads<'a> {
+pub struct ConcurrentReads<'a> {
     client: &'a Client,
     /// Text of the progress line.
     activity: &'a str,
@@ -52,7 +51,7 @@ pub(crate) struct ConcurrentReads<'a> {
 
 impl<'a> ConcurrentReads<'a> {
     /// Prepares requests that the server answers from its memory. Use [`keys`] to describe keys.
-    pub(crate) fn new(client: &'a Client, activity: &'a str) -> Self {
+    pub fn new(client: &'a Client, activity: &'a str) -> Self {
         Self {
             client,
             activity,
@@ -68,7 +67,7 @@ impl<'a> ConcurrentReads<'a> {
     /// # Errors
     ///
     /// The first error of `receive`. The remaining requests are cancelled.
-    pub(crate) async fn for_each<'n, T, E>(
+    pub async fn for_each<'n, T, E>(
         &self,
         names: &'n [String],
         read: impl AsyncFn(&'n str) -> Result<T, ClientError>,
@@ -92,7 +91,10 @@ impl<'a> ConcurrentReads<'a> {
             }
             Ok(())
         };
-        with_count(self.activity, &done, names.len(), receive_all).await
+        self.client
+            .progress()
+            .counting(self.activity, &done, names.len(), receive_all)
+            .await
     }
 
     /// Returns whether the requests reach an external keystore. Only those have a maximum rate.

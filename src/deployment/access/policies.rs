@@ -9,27 +9,27 @@ use keswick_wire::policy::PolicyResponse;
 use keswick_wire::routes;
 use tokio::time::timeout;
 
+use crate::access::rights::Rights;
 use crate::concurrent_reads::ConcurrentReads;
-use crate::connect::rights::Rights;
 use crate::unchecked::Unchecked;
 
 /// Time after which a check continues with the policies that it has read so far.
-pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The policies that a command could read.
 #[derive(Default)]
-pub(super) struct Policies {
+pub struct Policies {
     /// The policies, sorted by name.
-    pub(super) found: Vec<PolicyResponse>,
+    pub found: Vec<PolicyResponse>,
     /// Why policies may be missing, or `None` if all were read.
-    pub(super) gap: Option<Unchecked>,
+    pub gap: Option<Unchecked>,
     /// Rights of the user. They allow nothing if they could not be queried.
-    pub(super) rights: Rights,
+    pub rights: Rights,
 }
 
 impl Policies {
     /// Reads the policies that the user may read, for at most `limit`.
-    pub(super) async fn within(client: &Client, limit: Duration) -> Self {
+    pub async fn within(client: &Client, limit: Duration) -> Self {
         let mut policies = Self::default();
         match timeout(limit, policies.add_readable(client)).await {
             Ok(Ok(())) => {}
@@ -40,7 +40,7 @@ impl Policies {
     }
 
     /// Reads those of the policies `names` that the user may read.
-    pub(super) async fn named(client: &Client, names: Vec<String>) -> Result<Self, ClientError> {
+    pub async fn named(client: &Client, names: Vec<String>) -> Result<Self, ClientError> {
         let mut policies = Self {
             rights: Rights::of(client).await?,
             ..Self::default()
@@ -74,7 +74,7 @@ impl Policies {
 }
 
 /// Reads all policies. Fails if the user may not read one of them.
-pub(super) async fn all(client: &Client) -> Result<Vec<PolicyResponse>, ClientError> {
+pub async fn all(client: &Client) -> Result<Vec<PolicyResponse>, ClientError> {
     let mut policies = Vec::new();
     read_into(client, &client.list_policies("*").await?, &mut policies).await?;
     Ok(policies)
@@ -82,7 +82,7 @@ pub(super) async fn all(client: &Client) -> Result<Vec<PolicyResponse>, ClientEr
 
 /// Returns the rules of `policy` as the server applies them. If its rules for KV secrets are marked
 /// as inactive, they grant nothing.
-pub(super) fn rules_of(policy: &PolicyResponse) -> Policy {
+pub fn rules_of(policy: &PolicyResponse) -> Policy {
     let rules = Policy::new(policy.allow.0.clone(), policy.deny.0.clone());
     if policy.kv_rules_inactive {
         rules.with_inactive_secret_rules()
