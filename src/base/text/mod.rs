@@ -8,4 +8,5 @@ pub mod misplaced_secret;
 pub mod printable;
 pub mod quoting;
 pub mod redaction;
+pub mod units;
 pub mod user_input;

@@ -6,6 +6,7 @@ use std::path::Path;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_path;
+use keswick_base::text::units::uptime;
 use keswick_cluster::scheduled_snapshot_time;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_node::{RootKeyFile, open_snapshot_file};
@@ -16,7 +17,6 @@ use super::args::BackupArgs;
 use crate::failure::Failure;
 use crate::snapshot_files::{folder, root_keys, settings};
 use crate::terminal::output::Output;
-use crate::terminal::units::uptime;
 
 /// Opens the newest snapshot in `path`, or the file at `path`. Returns whether its cluster has an
 /// external keystore.

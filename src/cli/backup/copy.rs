@@ -10,9 +10,8 @@ use keswick_base::os::device::DiskSpace;
 use keswick_base::os::files::{self, FileError};
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::os::{image_volume, system};
+use keswick_base::text::units::size;
 use keswick_wire::backup::MemberSnapshots;
-
-use crate::terminal::units::size;
 
 /// Start of the names of unfinished files.
 const TEMPORARY_PREFIX: &str = ".kes-backup";

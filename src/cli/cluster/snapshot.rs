@@ -11,6 +11,7 @@ use std::time::Instant;
 use keswick_base::os::system;
 use keswick_base::stored_name::StoredName;
 use keswick_base::text::printable::escape_path;
+use keswick_base::text::units::size;
 use keswick_client::{Client, SavedSnapshot};
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::node_config::NodeConfig;
@@ -25,7 +26,6 @@ use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_ke
 use crate::snapshot_files::{folder, names};
 use crate::terminal::output::{Output, print_labeled_error, print_note, print_stderr};
 use crate::terminal::progress::with_transfer_progress;
-use crate::terminal::units::size;
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or
 /// with `json`. `config` describes the object store if `path` is a URL. `force` allows replacing an

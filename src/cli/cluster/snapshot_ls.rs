@@ -10,6 +10,7 @@ use std::path::Path;
 use clap::Args;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::units::size;
 use keswick_client::ClientError;
 use keswick_diagnosis::{KeyBackup, Observations, SurveyFailure};
 use keswick_wire::diagnosis::{NodeReport, SnapshotState, Survey};
@@ -23,7 +24,6 @@ use crate::diagnose::survey_failure;
 use crate::failure::{Failure, NO_PREFIX, OrFailure as _};
 use crate::terminal::output::{Output, print_stderr};
 use crate::terminal::time::format_in_local_zone;
-use crate::terminal::units::size;
 
 /// List the scheduled snapshots, and count the keys that are in none
 #[derive(Args)]

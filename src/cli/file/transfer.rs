@@ -17,6 +17,7 @@ use keswick_base::os::files::failed;
 use keswick_base::os::input_file;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::os::system;
+use keswick_base::text::units::size;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
@@ -24,7 +25,6 @@ use super::args::StreamArgs;
 use crate::failure::Failure;
 use crate::signals::stop_signal;
 use crate::terminal::progress::with_progress_details;
-use crate::terminal::units::size;
 
 /// Size of the copy buffer, which is that of a chunk of the age format.
 const BUFFER_BYTES: usize = 64 << 10;

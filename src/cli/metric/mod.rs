@@ -6,6 +6,7 @@ pub(crate) mod args;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use keswick_base::text::units::{amount_or_unknown, size};
 use serde::Serialize;
 
 use self::args::MetricArgs;
@@ -13,7 +14,6 @@ use super::args::duration;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style};
-use super::terminal::units::{amount_or_unknown, size};
 
 const OK: Style = Style::rgb(0x0000_fe00).bold();
 const CLIENT_ERROR: Style = Style::rgb(0x00fe_de00).bold();

@@ -4,6 +4,7 @@ pub(crate) mod args;
 pub(crate) mod table;
 
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::units::{amount_or_unknown, size, uptime};
 use keswick_client::{Client, ClientError};
 use keswick_wire::status::{
     ApiRoute, CacheStatus, KeystoreMigration, KeystoreStatus, NodeStatus, StatusResponse,
@@ -16,7 +17,6 @@ use super::args::duration;
 use super::connect::{self, Connection};
 use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::output::{Output, Style};
-use super::terminal::units::{amount_or_unknown, size, uptime};
 use super::terminal::watch::watch;
 use super::wait::{NotYet, wait_until};
 

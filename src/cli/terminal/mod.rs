@@ -7,6 +7,5 @@ pub(crate) mod progress;
 mod progress_line;
 pub(crate) mod question;
 pub(crate) mod time;
-pub(crate) mod units;
 pub(crate) mod watch;
 mod width;

@@ -9,13 +9,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use keswick_base::text::duration::display_seconds;
+use keswick_base::text::units::size;
 use keswick_client::{Client, Progress};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::output::print_stderr;
 use super::progress_line::ProgressLine;
-use super::units::size;
 
 /// Time until the progress line appears, and between its updates.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);

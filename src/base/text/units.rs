@@ -4,7 +4,7 @@
 ///
 /// The days are rounded instead of truncated, so 36 hours become `2 days 12 hours`. This is kept
 /// because scripts read the output.
-pub(crate) fn uptime(seconds: u64) -> String {
+pub fn uptime(seconds: u64) -> String {
     const MINUTE: u64 = 60;
     const HOUR: u64 = 60 * MINUTE;
     const DAY: u64 = 24 * HOUR;
@@ -33,7 +33,7 @@ fn div_round_ties_even(value: u64, unit: u64) -> u64 {
 ///
 /// As in MinIO KES, the fraction is rounded without carry, so a size just below `2.0MB` is shown as
 /// `1.0MB`.
-pub(crate) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KB", "MB", "GB", "TB", "PB"];
     if bytes == 0 {
         return "0B".to_owned();
@@ -52,7 +52,7 @@ pub(crate) fn size(bytes: u64) -> String {
 
 /// Formats a server's use of a resource with `format`. The amount is zero if the server doesn't
 /// measure it.
-pub(crate) fn amount_or_unknown(amount: u64, format: fn(u64) -> String) -> String {
+pub fn amount_or_unknown(amount: u64, format: fn(u64) -> String) -> String {
     match amount {
         0 => "unknown".to_owned(),
         amount => format(amount),
