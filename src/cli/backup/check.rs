@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use keswick_backup_folder::folder;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_path;
@@ -15,8 +16,8 @@ use serde_json::json;
 
 use super::args::BackupArgs;
 use crate::failure::Failure;
-use crate::snapshot_files::{folder, root_keys, settings};
-use crate::terminal::output::Output;
+use crate::snapshot_files::{root_keys, settings};
+use crate::terminal::output::{Output, with_warnings};
 
 /// Opens the newest snapshot in `path`, or the file at `path`. Returns whether its cluster has an
 /// external keystore.
@@ -26,7 +27,9 @@ pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure>
         None => Vec::new(),
     };
     let key_files = key_files(args, &configs)?;
-    let snapshot = folder::choose(path, folder::cluster_id_of(&configs).as_deref())?;
+    let snapshot = with_warnings(|warnings| {
+        folder::choose(path, settings::cluster_id_of(&configs).as_deref(), warnings)
+    })?;
 
     // Open the snapshot with each key file, because a restore needs the key on every node. All
     // files yield the same state, and there is at least one, so the default is always replaced.
@@ -37,7 +40,8 @@ pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure>
 
     report(args, &snapshot, &state)?;
     if let Some(kept) = &args.from
-        && let Some(difference) = settings::differences(&snapshot, kept, &configs)?
+        && let Some(difference) =
+            with_warnings(|warnings| settings::differences(&snapshot, kept, &configs, warnings))?
     {
         return Err(Failure::Refused(format!(
             "{difference}. Copy the current kes-cluster"

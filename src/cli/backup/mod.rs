@@ -1,33 +1,26 @@
 //! `kes backup`, which copies the scheduled snapshots of a cluster into a folder.
 //!
-//! The nodes write and test the snapshots themselves. [`job`] only fetches them, until a member
-//! confirms that the newest snapshot in the folder is current. With `--check`, [`check`] instead
-//! tests that the operator's archived root keys open that snapshot. With `--prune`, [`prune`]
-//! deletes old copies.
+//! [`keswick_backup_folder`] fills and prunes the folder. With `--check`, [`check`] instead tests
+//! that the operator's archived root keys open its newest snapshot.
 
 pub(crate) mod args;
 mod check;
-mod copies;
-mod copy;
-mod job;
-mod prune;
 
-use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keswick_backup_folder::job::Job;
+use keswick_backup_folder::metric::write_metric;
+use keswick_backup_folder::{Event, prune};
 use keswick_base::clock::Timestamp;
-use keswick_base::os::files;
-use keswick_base::os::output_file::{IfExists, OutputFile, PUBLIC};
 use keswick_base::text::duration::display_seconds;
 use keswick_base::text::printable::escape_path;
 use serde_json::json;
 
 use self::args::BackupArgs;
-use self::job::Job;
 use crate::args::positional::Arguments;
 use crate::failure::Failure;
-use crate::terminal::output::{Output, print_labeled_error};
+use crate::terminal::output::{Output, print_labeled_error, print_note};
 use crate::terminal::progress::{with_blocking_progress, with_progress};
 use crate::{block_on, block_on_without_ctrl_c_handler, connect};
 
@@ -65,14 +58,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
 /// Prunes `folder`, and reports the deleted files.
 fn delete_old_copies(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     let output = Output::detect();
-    let mut deleted = Vec::new();
-    prune::run(folder, |name| {
-        if !args.json {
-            // Ignore the error: a closed pipe must not stop the pruning.
-            let _ = output.print(&format!("deleted {name}\n"));
-        }
-        deleted.push(name.to_owned());
-    })?;
+    let deleted = prune::run(folder, &|event| print_event(args, event))?;
 
     if args.json {
         output.print_json(&json!({ "deleted": deleted }), /* may_indent */ true)?;
@@ -93,11 +79,10 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
 
     let output = Output::detect();
     let client = connect::connect(&args.connection)?.client;
-    let timeout = args
-        .timeout
-        .map_or(DEFAULT_TIMEOUT, |time| time.to_std().unwrap_or_default());
-    let mut job = Job::new(&client, folder, /* is_verbose */ !args.json)?;
-    let success = with_progress("Copying the snapshots", Box::pin(job.run(timeout))).await?;
+    let ca_file = std::env::var_os(connect::CA_FILE).map(PathBuf::from);
+    let report = |event| print_event(args, event);
+    let mut job = Job::new(&client, folder, ca_file.as_deref(), &report)?;
+    let success = with_progress("Copying the snapshots", Box::pin(job.run(timeout(args)))).await?;
 
     if let Some(file) = &args.metrics {
         write_metric(file, folder, Timestamp::now().seconds)?;
@@ -128,26 +113,28 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<bool, Failure> {
     Ok(success.keys_elsewhere && (output.terminal || !job.added.is_empty()))
 }
 
-/// Replaces `file` with a Prometheus metric: the Unix `time` of the last success of the job for
-/// `folder`, or 0 if it has never succeeded.
-fn write_metric(file: &Path, folder: &Path, time: i64) -> Result<(), Failure> {
-    const NAME: &str = "kes_backup_last_success_timestamp_seconds";
+fn timeout(args: &BackupArgs) -> Duration {
+    args.timeout
+        .map_or(DEFAULT_TIMEOUT, |time| time.to_std().unwrap_or_default())
+}
 
-    let label = folder
-        .to_string_lossy()
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n");
-    let text = format!(
-        "# HELP {NAME} Unix time at which kes backup last succeeded, or 0.\n\
-         # TYPE {NAME} gauge\n\
-         {NAME}{{folder=\"{label}\"}} {time}\n"
-    );
-
-    let write = || {
-        let mut output = OutputFile::create(file, PUBLIC, IfExists::Replace)?;
-        output.write_all(text.as_bytes())?;
-        output.publish()
+fn print_event(args: &BackupArgs, event: Event) {
+    let output = Output::detect();
+    let print_line = |line: String| {
+        if !args.json {
+            // Ignore the error: a closed pipe must not stop the backup or the pruning.
+            let _ = output.print(&line);
+        }
     };
-    Ok(write().map_err(files::failed("write", file))?)
+
+    match event {
+        Event::Added(name) => print_line(format!("added {name}\n")),
+        Event::Deleted(name) => print_line(format!("deleted {name}\n")),
+        Event::Waiting(reason) if output.terminal => {
+            let limit = display_seconds(timeout(args).as_secs());
+            print_note(&format!("waiting for up to {limit}: {reason}"));
+        }
+        Event::Waiting(_) => {}
+        Event::Warning(text) => print_labeled_error("WARNING:", &text),
+    }
 }

@@ -8,6 +8,7 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::Instant;
 
+use keswick_backup_folder::{folder, names};
 use keswick_base::os::system;
 use keswick_base::stored_name::StoredName;
 use keswick_base::text::printable::escape_path;
@@ -23,8 +24,10 @@ use super::{json_text, rows};
 use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory;
 use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_keys};
-use crate::snapshot_files::{folder, names};
-use crate::terminal::output::{Output, print_labeled_error, print_note, print_stderr};
+use crate::snapshot_files::settings;
+use crate::terminal::output::{
+    Output, print_labeled_error, print_note, print_stderr, with_warnings,
+};
 use crate::terminal::progress::with_transfer_progress;
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or
@@ -155,7 +158,7 @@ fn cluster_id_from_init_directory() -> Option<String> {
         .ok()
         .flatten()?;
     let configs = NodeConfig::read_all(&directory).ok()?;
-    if let Some(id) = folder::cluster_id_of(&configs) {
+    if let Some(id) = settings::cluster_id_of(&configs) {
         return Some(id);
     }
 
@@ -172,7 +175,13 @@ pub(super) async fn restore(
     args: &RestoreArgs,
 ) -> Result<String, Failure> {
     let object = BucketPath::object(argument, args.store.config.as_deref())?;
-    let path = &*folder::choose(argument, cluster_id_from_init_directory().as_deref())?;
+    let path = &*with_warnings(|warnings| {
+        folder::choose(
+            argument,
+            cluster_id_from_init_directory().as_deref(),
+            warnings,
+        )
+    })?;
     // On a terminal, the summary at the end names the chosen file.
     if path != argument && !output.terminal {
         print_note(&format!("the newest snapshot is '{}'", path.display()));

@@ -8,6 +8,8 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
+use keswick_backup_folder::digest::DigestReader;
+use keswick_backup_folder::names;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::directory::deployed::{Deployed, PlannedRestore};
 use keswick_deployment::directory::running_cluster::RunningCluster;
@@ -15,8 +17,6 @@ use keswick_wire::cluster::{ClusterHealth, ClusterStatus, RestoreSummary};
 
 use super::steps::Steps;
 use crate::failure::{Failure, OrFailure, refused};
-use crate::snapshot_files::digest::DigestReader;
-use crate::snapshot_files::names;
 use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_keys};
 
 const HAS_CHANGED: &str = "the file has changed since 'kes init' checked it";

@@ -6,6 +6,7 @@ mod migration;
 
 use std::io;
 
+use keswick_backup_folder::BackupError;
 use keswick_base::os::files::FileError;
 use keswick_base::os::support::NeedsUnix;
 use keswick_client::ClientError;
@@ -136,6 +137,18 @@ impl Failure {
             }
             Self::Explained { cause, .. } => cause.is_denial(),
             _ => false,
+        }
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Listing(source) => Self::Server {
+                context: "failed to list the snapshots: ".to_owned(),
+                source,
+            },
+            error => Self::Refused(error.to_string()),
         }
     }
 }

@@ -44,7 +44,7 @@ use super::{ROOT_KEY_FILE, admin_environment, directories, make_certificates_pub
 use crate::failure::IdentityError;
 use crate::failure::{Failure, refused};
 use crate::runtime::block_on_without_ctrl_c_handler;
-use crate::snapshot_files::{folder, root_keys, settings};
+use crate::snapshot_files::{root_keys, settings};
 use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
 
 /// The cluster that was prepared.
@@ -220,7 +220,7 @@ fn chosen_snapshot(
     args: &InitArgs,
     configs: &[NodeConfig],
 ) -> Result<Option<ChosenSnapshot>, Failure> {
-    let kept_id = folder::cluster_id_of(configs);
+    let kept_id = settings::cluster_id_of(configs);
     args.snapshot
         .as_deref()
         .map(|path| ChosenSnapshot::new(path, kept_id.as_deref()))
@@ -502,7 +502,11 @@ impl NewDirectory<'_> {
         let Some(snapshot) = &self.snapshot else {
             return Ok(());
         };
-        let compare = async { Ok(settings::differences(&snapshot.path, self.kept, configs)?) };
+        let compare = async {
+            Ok(with_warnings(|warnings| {
+                settings::differences(&snapshot.path, self.kept, configs, warnings)
+            })?)
+        };
         if let Some(difference) = block_on_without_ctrl_c_handler(compare)? {
             self.warnings.push(format!(
                 "{difference}. Use a later copy, or correct the new directory"

@@ -6,14 +6,15 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_backup_folder::digest::DigestReader;
+use keswick_backup_folder::folder;
 use keswick_base::os::{files, input_file};
 use keswick_base::secret::SecretString;
 use keswick_deployment::directory::deployed::PlannedRestore;
 
 use crate::failure::Failure;
-use crate::snapshot_files::digest::DigestReader;
-use crate::snapshot_files::{folder, root_keys};
-use crate::terminal::output::{print_labeled_error, print_note};
+use crate::snapshot_files::root_keys;
+use crate::terminal::output::{print_labeled_error, print_note, with_warnings};
 use crate::terminal::progress::with_blocking_progress;
 
 /// The snapshot that the new cluster will restore.
@@ -38,7 +39,7 @@ impl ChosenSnapshot {
     /// Takes the file `argument`, or the newest one in that folder. `kept_id` is the ID of the lost
     /// cluster, if it is known.
     pub(super) fn new(argument: &Path, kept_id: Option<&str>) -> Result<Self, Failure> {
-        let path = folder::choose(argument, kept_id)?;
+        let path = with_warnings(|warnings| folder::choose(argument, kept_id, warnings))?;
         if let Some((expected_id, snapshot_id)) = kept_id.zip(folder::cluster_id_in(&path))
             && expected_id != snapshot_id
         {

@@ -3,28 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use keswick_backup_folder::folder::cluster_id_in;
+use keswick_backup_folder::index::{Index, certificate_digests};
 use keswick_base::os::atomic_file::parent_of;
 use keswick_base::os::files::FileError;
 use keswick_cluster::setting_digest;
-use keswick_crypto::tls::authority::has_keswick_issuer;
-use keswick_deployment::directory::certificates::read_certificates;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 use keswick_node::KeptConfig;
-use sha2::{Digest as _, Sha256};
-
-use super::folder::cluster_id_in;
-use super::index::Index;
-
-/// Returns the digests of the certificates in `file` that `kes` has issued. An unreadable file has
-/// none.
-pub(crate) fn certificate_digests(file: &Path) -> BTreeSet<String> {
-    let certificates = read_certificates(file).unwrap_or_default().into_iter();
-    certificates
-        .filter(|certificate| has_keswick_issuer(certificate))
-        .map(|certificate| hex::encode(Sha256::digest(&certificate)))
-        .collect()
-}
 
 /// Names what differs between the `kept` directory with its `configs` and the index beside
 /// `snapshot`. Returns `None` if no difference is known. Must be called on a runtime.
@@ -32,11 +18,12 @@ pub(crate) fn differences(
     snapshot: &Path,
     kept: &Path,
     configs: &[NodeConfig],
+    warnings: &mut Vec<String>,
 ) -> Result<Option<String>, FileError> {
     let Some(cluster) = cluster_id_in(snapshot) else {
         return Ok(None);
     };
-    let index = Index::read(parent_of(snapshot), &cluster)?;
+    let index = Index::read(parent_of(snapshot), &cluster, |text| warnings.push(text))?;
 
     let mut differing = configs
         .iter()
@@ -63,4 +50,18 @@ pub(crate) fn differences(
             Vec::from_iter(differing).join(", ")
         )
     }))
+}
+
+/// Returns the `cluster.id` of these nodes, or `None` if they have none or disagree.
+pub(crate) fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
+    let mut ids = configs
+        .iter()
+        .filter_map(|config| Some(config.get("cluster.id")?.to_ascii_lowercase()))
+        .filter(|id| !id.is_empty())
+        .collect::<BTreeSet<_>>();
+    if ids.len() == 1 {
+        ids.pop_first()
+    } else {
+        None
+    }
 }

@@ -1,4 +1,4 @@
-//! `kes backup --prune`, which deletes the superseded copies that are no longer recent.
+//! Deletes the superseded copies that are no longer recent.
 
 use std::fs;
 use std::path::Path;
@@ -6,26 +6,28 @@ use std::path::Path;
 use jiff::tz::Offset;
 use keswick_base::os::files;
 
-use crate::failure::Failure;
-use crate::snapshot_files::folder::{Folder, SnapshotName};
-use crate::snapshot_files::index::Index;
-use crate::terminal::output::print_labeled_error;
+use crate::error::BackupError;
+use crate::event::{Event, Report};
+use crate::folder::{Folder, SnapshotName};
+use crate::index::Index;
 
 /// Time before the newest confirmed file in which all files are kept.
 const RECENT_SECONDS: i64 = 7 * 24 * 3600;
 
-/// Prunes the files of each cluster in `path`. Passes the name of each deleted file to `report`.
-pub(super) fn run(path: &Path, mut report: impl FnMut(&str)) -> Result<(), Failure> {
+/// Prunes the files of each cluster in `path`. Returns the names of the deleted files.
+pub fn run(path: &Path, report: Report<'_>) -> Result<Vec<String>, BackupError> {
     let folder = Folder::read(path)?;
+    let mut deleted = Vec::new();
     for newest in folder.newest_of_each_cluster() {
-        let index = Index::read(path, &newest.cluster)?;
-        for name in obsolete_files(path, folder.snapshots_of(&newest.cluster), &index)? {
+        let index = Index::read(path, &newest.cluster, |text| report(Event::Warning(text)))?;
+        for name in obsolete_files(path, folder.snapshots_of(&newest.cluster), &index, report)? {
             let file = path.join(name);
             fs::remove_file(&file).map_err(files::failed("delete", &file))?;
-            report(name);
+            report(Event::Deleted(name.to_owned()));
+            deleted.push(name.to_owned());
         }
     }
-    Ok(())
+    Ok(deleted)
 }
 
 /// Returns which of one cluster's `names`, newest first, may be deleted.
@@ -33,7 +35,8 @@ fn obsolete_files<'a>(
     folder: &Path,
     names: impl Iterator<Item = &'a SnapshotName>,
     index: &Index,
-) -> Result<Vec<&'a str>, Failure> {
+    report: Report<'_>,
+) -> Result<Vec<&'a str>, BackupError> {
     let Some(confirmed) = index.confirmed.as_deref().and_then(SnapshotName::parse) else {
         return Ok(Vec::new());
     };
@@ -63,11 +66,10 @@ fn obsolete_files<'a>(
                 obsolete.push(&*name.name);
                 continue;
             }
-            let warning = format!(
+            report(Event::Warning(format!(
                 "'{}' is damaged, so the copy before it stays",
                 path.display()
-            );
-            print_labeled_error("WARNING:", &warning);
+            )));
         }
         next_kept = Some((&*name.name, false));
     }
@@ -83,8 +85,8 @@ fn month_of(name: &SnapshotName) -> (i16, i8) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot_files::digest::DigestReader;
-    use crate::snapshot_files::index::IndexedFile;
+    use crate::digest::DigestReader;
+    use crate::index::IndexedFile;
 
     /// Prunes a folder, and returns the deleted files. A file is given by its month and day, and by
     /// flags: `s` is superseded, `d` is damaged, `m` is marked, `c` is confirmed, `u` has no entry.
@@ -126,15 +128,15 @@ mod tests {
         let text = serde_json::to_vec(&index).expect("JSON");
         fs::write(Index::path(folder.path(), &cluster), text).expect("written");
 
-        let mut deleted = Vec::new();
-        assert!(
-            run(folder.path(), |name| deleted
-                .insert(0, name[41..45].to_owned()))
-            .is_ok()
-        );
+        let deleted = run(folder.path(), &drop).expect("pruned");
         let left = fs::read_dir(folder.path()).expect("a folder").count();
         assert_eq!(left + deleted.len(), files.split(' ').count() + 1);
-        deleted.join(" ")
+        deleted
+            .iter()
+            .rev()
+            .map(|name| &name[41..45])
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]

@@ -9,14 +9,15 @@ use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 use sha2::{Digest as _, Sha256};
 
 /// Reads a file in parts, and computes its SHA-256 digest.
-pub(crate) struct DigestReader<'a> {
+pub struct DigestReader<'a> {
     path: &'a Path,
     file: File,
     digest: Sha256,
 }
 
 impl<'a> DigestReader<'a> {
-    pub(crate) fn open(path: &'a Path) -> Result<Self, FileError> {
+    /// Opens the file at `path`.
+    pub fn open(path: &'a Path) -> Result<Self, FileError> {
         Ok(Self {
             path,
             file: File::open(path).map_err(files::failed("open", path))?,
@@ -25,7 +26,7 @@ impl<'a> DigestReader<'a> {
     }
 
     /// Returns the next part, which is empty at the end of the file.
-    pub(crate) fn next_part(&mut self) -> io::Result<Vec<u8>> {
+    pub fn next_part(&mut self) -> io::Result<Vec<u8>> {
         let mut part = Vec::new();
         (&self.file)
             .take(RESTORE_CHUNK_BYTES_MAX as u64)
@@ -35,12 +36,12 @@ impl<'a> DigestReader<'a> {
     }
 
     /// Returns the digest of the parts so far, in hex.
-    pub(crate) fn digest(&self) -> String {
+    pub fn digest(&self) -> String {
         hex::encode(self.digest.clone().finalize())
     }
 
     /// Reads the rest of the file, and returns its digest in hex.
-    pub(crate) fn finish(mut self) -> Result<String, FileError> {
+    pub fn finish(mut self) -> Result<String, FileError> {
         let path = self.path;
         while !self
             .next_part()

@@ -15,8 +15,8 @@ use keswick_base::os::files;
 use keswick_base::text::quoting::shell_word;
 use keswick_wire::backup::UnsavedNames;
 
-use super::folder::{Folder, cluster_id_in, format_stem, parse_stem};
-use crate::failure::Failure;
+use crate::error::BackupError;
+use crate::folder::{Folder, cluster_id_in, format_stem, parse_stem};
 
 const SUFFIX: &str = ".names.json";
 
@@ -56,7 +56,7 @@ pub(crate) fn next_record(
     folder: &Folder,
     cluster: &str,
     current: &UnsavedNames,
-) -> Result<Option<(String, String)>, Failure> {
+) -> Result<Option<(String, String)>, BackupError> {
     let last = records(folder, cluster).into_iter().next();
     let is_unchanged = last
         .as_ref()
@@ -70,13 +70,13 @@ pub(crate) fn next_record(
     let now = Timestamp::now().seconds;
     let time = last.map_or(now, |(last_time, _)| now.max(last_time + 1));
     let stem = format_stem(cluster, time);
-    let text = serde_json::to_string_pretty(current).map_err(Failure::Json)?;
+    let text = serde_json::to_string_pretty(current)?;
     Ok(Some((stem + SUFFIX, text + "\n")))
 }
 
 /// Returns a text with the commands that bring back the admins and essential keys, according to the
 /// records in the folder of `snapshot`. The text is empty if there is nothing to report.
-pub(crate) fn commands_after_restore(snapshot: &Path) -> String {
+pub fn commands_after_restore(snapshot: &Path) -> String {
     let Some((cluster, folder)) =
         cluster_id_in(snapshot).zip(Folder::read(parent_of(snapshot)).ok())
     else {

@@ -8,21 +8,23 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files::{self, FileError};
+use keswick_crypto::tls::authority::has_keswick_issuer;
+use keswick_crypto::tls::pem;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
-use super::digest::DigestReader;
-use crate::terminal::output::print_labeled_error;
+use crate::digest::DigestReader;
 
 /// What the job has recorded about the files of one cluster.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Index {
+pub struct Index {
     /// Name of the newest file that a member has confirmed.
     pub(crate) confirmed: Option<String>,
     /// Digests of the settings on which the members must agree, at the last confirmation.
-    pub(crate) settings: BTreeMap<String, String>,
+    pub settings: BTreeMap<String, String>,
     /// Digests of the authorities and certificates from `kes` that the job has trusted then.
-    pub(crate) trusted: BTreeSet<String>,
+    pub trusted: BTreeSet<String>,
     /// The files by their names.
     pub(crate) files: BTreeMap<String, IndexedFile>,
 }
@@ -52,8 +54,13 @@ impl Index {
         folder.join(format!("kes-{cluster}.index.json"))
     }
 
-    /// Reads the index of `cluster`. A missing or damaged one counts as empty.
-    pub(crate) fn read(folder: &Path, cluster: &str) -> Result<Self, FileError> {
+    /// Reads the index of `cluster`. A missing or damaged one counts as empty. A damaged one is
+    /// reported to `warn`.
+    pub fn read(
+        folder: &Path,
+        cluster: &str,
+        warn: impl FnOnce(String),
+    ) -> Result<Self, FileError> {
         let path = Self::path(folder, cluster);
         let content = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
@@ -61,9 +68,24 @@ impl Index {
         };
 
         Ok(serde_json::from_slice(&content).unwrap_or_else(|error| {
-            let warning = format!("'{}' is damaged, and is ignored: {error}", path.display());
-            print_labeled_error("WARNING:", &warning);
+            warn(format!(
+                "'{}' is damaged, and is ignored: {error}",
+                path.display()
+            ));
             Self::default()
         }))
     }
+}
+
+/// Returns the digests of the certificates in `file` that `kes` has issued. An unreadable file has
+/// none.
+pub fn certificate_digests(file: &Path) -> BTreeSet<String> {
+    files::read(file)
+        .ok()
+        .and_then(|content| pem::certificates(content.expose()).ok())
+        .into_iter()
+        .flatten()
+        .filter(|certificate| has_keswick_issuer(certificate))
+        .map(|certificate| hex::encode(Sha256::digest(&certificate)))
+        .collect()
 }

@@ -38,7 +38,7 @@ fn reserved_bytes(disk: DiskSpace, members: &[MemberSnapshots]) -> u64 {
 }
 
 /// Creates `folder`, but not its parents, and removes the unfinished files of killed jobs.
-pub(super) fn prepare(folder: &Path) -> Result<(), FileError> {
+pub(crate) fn prepare(folder: &Path) -> Result<(), FileError> {
     if folder.is_dir() {
         // In a container, check that the files will outlive the container.
         image_volume::check_mounted(folder).map_err(files::failed("create", folder))?;
@@ -70,7 +70,7 @@ fn is_abandoned(entry: &fs::DirEntry) -> bool {
 
 /// Creates a temporary file, which [`finish`] moves to `path`. Fails if writing `bytes` would leave
 /// less free space than [`reserved_bytes`].
-pub(super) fn start(
+pub(crate) fn start(
     path: &Path,
     bytes: u64,
     members: &[MemberSnapshots],
@@ -104,7 +104,7 @@ fn temporary_file(path: &Path, if_exists: IfExists) -> io::Result<OutputFile> {
 }
 
 /// Replaces the file at `path` durably.
-pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), FileError> {
+pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), FileError> {
     let write = || {
         let mut file = temporary_file(path, IfExists::Replace)?;
         file.write_all(content)?;
@@ -114,7 +114,7 @@ pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), FileError> {
 }
 
 /// Gives `file` its name durably. Returns `false` if another job was faster.
-pub(super) fn finish(file: OutputFile) -> Result<bool, FileError> {
+pub(crate) fn finish(file: OutputFile) -> Result<bool, FileError> {
     let path = file.path().to_owned();
     match file.finish() {
         Ok(()) => Ok(true),

@@ -26,12 +26,10 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
 use keswick_base::os::files::{self, FileError};
 use keswick_crypto::at_rest::SnapshotHeader;
-use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_wire::diagnosis::SnapshotState;
 
-use super::index::Index;
-use crate::failure::Failure;
-use crate::terminal::output::print_labeled_error;
+use crate::error::BackupError;
+use crate::index::Index;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
@@ -42,7 +40,7 @@ pub(crate) const DAMAGED_SUFFIX: &str = ".damaged";
 const CANDIDATES_MAX: usize = 20;
 
 /// Returns the cluster ID and the Unix time in `kes-CLUSTER-TIME`, or `None` for any other text.
-pub(super) fn parse_stem(stem: &str) -> Option<(&str, i64)> {
+pub(crate) fn parse_stem(stem: &str) -> Option<(&str, i64)> {
     let (cluster, time) = stem.strip_prefix("kes-")?.split_once('-')?;
     let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
     let time = Offset::UTC.to_timestamp(time).ok()?.as_second();
@@ -53,12 +51,12 @@ pub(super) fn parse_stem(stem: &str) -> Option<(&str, i64)> {
 }
 
 /// Returns whether `text` has the form of a cluster's ID, and so is safe in a path.
-pub(crate) fn is_cluster_id(text: &str) -> bool {
+pub fn is_cluster_id(text: &str) -> bool {
     text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Returns `kes-CLUSTER-TIME` for a Unix `time`.
-pub(super) fn format_stem(cluster: &str, time: i64) -> String {
+pub(crate) fn format_stem(cluster: &str, time: i64) -> String {
     let time = jiff::Timestamp::from_second(time).unwrap_or_default();
     format!("kes-{cluster}-{}", time.strftime(TIME_FORMAT))
 }
@@ -146,10 +144,10 @@ struct UnclearChoice<'a> {
 
 /// The names of the files in a folder.
 pub(crate) struct Folder {
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     snapshots: BTreeSet<SnapshotName>,
     /// All other names.
-    pub(super) others: Vec<String>,
+    pub(crate) others: Vec<String>,
 }
 
 impl Folder {
@@ -276,10 +274,14 @@ impl Folder {
     }
 
     /// Fails if the job has confirmed a later file than `newest`.
-    fn check_is_complete(&self, newest: &SnapshotName) -> Result<(), Failure> {
-        let confirmed = Index::read(&self.path, &newest.cluster)?.confirmed;
-        match confirmed.as_deref().and_then(SnapshotName::parse) {
-            Some(confirmed) if confirmed.time > newest.time => Err(Failure::Refused(format!(
+    fn check_is_complete(
+        &self,
+        newest: &SnapshotName,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), BackupError> {
+        let index = Index::read(&self.path, &newest.cluster, |text| warnings.push(text))?;
+        match index.confirmed.as_deref().and_then(SnapshotName::parse) {
+            Some(confirmed) if confirmed.time > newest.time => Err(BackupError::Refused(format!(
                 "'{}' lacks its newest snapshot, {}. Copy the folder again. To do without that \
                  snapshot, name the file '{}'",
                 self.path.display(),
@@ -291,22 +293,21 @@ impl Folder {
     }
 
     /// Warns of the files of the cluster of `newest` that may have keys which it lacks.
-    fn warn_of_marked_files(&self, newest: &SnapshotName) {
+    fn warn_of_marked_files(&self, newest: &SnapshotName, warnings: &mut Vec<String>) {
         let marked = self
             .snapshots_of(&newest.cluster)
             .filter(|file| file.state.is_kept());
         for file in marked.take(CANDIDATES_MAX) {
-            let warning = format!(
+            warnings.push(format!(
                 "'{}' may have keys that the newest snapshot lacks; see 'Scheduled snapshots' in \
                  operate/backup.md",
                 self.path.join(&file.name).display()
-            );
-            print_labeled_error("WARNING:", &warning);
+            ));
         }
     }
 
     /// Warns of each manually saved snapshot that may be newer than `newest`.
-    fn warn_of_saved_files(&self, newest: &SnapshotName) {
+    fn warn_of_saved_files(&self, newest: &SnapshotName, warnings: &mut Vec<String>) {
         let may_be_newer = |path: &PathBuf| {
             let Ok(modified) = path.metadata().and_then(|file| file.modified()) else {
                 return false;
@@ -321,18 +322,17 @@ impl Folder {
             .filter(|name| !name.starts_with('.') && !name.ends_with(DAMAGED_SUFFIX));
         let paths = visible.map(|name| self.path.join(name));
         for path in paths.filter(may_be_newer) {
-            let warning = format!(
+            warnings.push(format!(
                 "'{}' is not a scheduled snapshot, but may be newer; to use it, name it",
                 path.display()
-            );
-            print_labeled_error("WARNING:", &warning);
+            ));
         }
     }
 }
 
 /// Returns the cluster ID in the snapshot at `path`, or `None` unless that is a regular file with
 /// the header of a snapshot.
-pub(crate) fn cluster_id_in(path: &Path) -> Option<String> {
+pub fn cluster_id_in(path: &Path) -> Option<String> {
     Some(header_of(path)?.cluster_id.to_string())
 }
 
@@ -342,24 +342,14 @@ fn header_of(path: &Path) -> Option<SnapshotHeader> {
     SnapshotHeader::read(&mut File::open(path).ok()?).ok()
 }
 
-/// Returns the `cluster.id` of these nodes, or `None` if they have none or disagree.
-pub(crate) fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
-    let mut ids = configs
-        .iter()
-        .filter_map(|config| Some(config.get("cluster.id")?.to_ascii_lowercase()))
-        .filter(|id| !id.is_empty())
-        .collect::<BTreeSet<_>>();
-    if ids.len() == 1 {
-        ids.pop_first()
-    } else {
-        None
-    }
-}
-
 /// Returns `path`, or the newest snapshot in it if it is a folder. `-` means standard input.
 /// `expected_cluster` is the ID of the cluster to restore, if it is known. If the choice is
 /// unclear, fails and lists the candidates.
-pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<PathBuf, Failure> {
+pub fn choose(
+    path: &Path,
+    expected_cluster: Option<&str>,
+    warnings: &mut Vec<String>,
+) -> Result<PathBuf, BackupError> {
     if path == Path::new("-") || !path.is_dir() {
         return Ok(path.to_owned());
     }
@@ -377,13 +367,13 @@ pub(crate) fn choose(path: &Path, expected_cluster: Option<&str>) -> Result<Path
             for file in candidates.iter().take(CANDIDATES_MAX) {
                 let _ = write!(message, "\n    {}", path.join(&file.name).display());
             }
-            Failure::Refused(message)
+            BackupError::Refused(message)
         },
     )?;
 
-    folder.check_is_complete(newest)?;
-    folder.warn_of_marked_files(newest);
-    folder.warn_of_saved_files(newest);
+    folder.check_is_complete(newest, warnings)?;
+    folder.warn_of_marked_files(newest, warnings);
+    folder.warn_of_saved_files(newest, warnings);
     Ok(path.join(&newest.name))
 }
 

@@ -15,18 +15,17 @@ use keswick_base::os::output_file::rename_without_replacing;
 use keswick_wire::backup::BackupListing;
 use keswick_wire::diagnosis::SnapshotState;
 
-use super::copy;
-use crate::connect::CA_FILE;
-use crate::failure::Failure;
-use crate::snapshot_files::folder::{DAMAGED_SUFFIX, Folder, SnapshotName};
-use crate::snapshot_files::index::{Index, IndexedFile};
-use crate::snapshot_files::settings::certificate_digests;
-use crate::terminal::output::print_labeled_error;
+use crate::copy;
+use crate::error::BackupError;
+use crate::event::{Event, Report};
+use crate::folder::{DAMAGED_SUFFIX, Folder, SnapshotName};
+use crate::index::{Index, IndexedFile, certificate_digests};
 
 /// The copies of one cluster's snapshots.
-pub(super) struct Copies<'a> {
+pub(crate) struct Copies<'a> {
     folder: &'a Path,
-    pub(super) cluster: String,
+    report: Report<'a>,
+    pub(crate) cluster: String,
     /// The files that exist.
     names: BTreeSet<SnapshotName>,
     /// The superseded files that were deleted. They are not fetched again.
@@ -38,11 +37,16 @@ pub(super) struct Copies<'a> {
 
 impl<'a> Copies<'a> {
     /// Reads what `folder` has of `cluster`. Sets damaged files aside until the newest is intact.
-    pub(super) fn read(folder: &'a Path, cluster: &str) -> Result<Self, Failure> {
+    pub(crate) fn read(
+        folder: &'a Path,
+        cluster: &str,
+        report: Report<'a>,
+    ) -> Result<Self, BackupError> {
         // Read the index first. Another job adds a file before its entry.
-        let index = Index::read(folder, cluster)?;
+        let index = Index::read(folder, cluster, |text| report(Event::Warning(text)))?;
         let mut copies = Self {
             folder,
+            report,
             cluster: cluster.to_owned(),
             names: Folder::read(folder)?
                 .snapshots_of(cluster)
@@ -75,17 +79,17 @@ impl<'a> Copies<'a> {
     }
 
     /// Returns the newest file without a mark.
-    pub(super) fn newest(&self) -> Option<&SnapshotName> {
+    pub(crate) fn newest(&self) -> Option<&SnapshotName> {
         self.names.iter().rfind(|name| !name.state.is_kept())
     }
 
     /// Returns the digest of the content of the file `name`, if it is known.
-    pub(super) fn content_of(&self, name: &SnapshotName) -> Option<&str> {
+    pub(crate) fn content_of(&self, name: &SnapshotName) -> Option<&str> {
         self.index.files.get(&name.name)?.content.as_deref()
     }
 
     /// Returns whether to fetch the listed file `name`, whose content has the digest `content`.
-    pub(super) fn needs(&self, name: &SnapshotName, content: Option<&str>) -> bool {
+    pub(crate) fn needs(&self, name: &SnapshotName, content: Option<&str>) -> bool {
         if self.names.contains(name) {
             // Only another download shows whether a file without an entry is intact.
             let lacks_entry = self
@@ -111,11 +115,11 @@ impl<'a> Copies<'a> {
     }
 
     /// Sets an existing file `name` aside, unless it equals the `received` one.
-    pub(super) fn make_way(
+    pub(crate) fn make_way(
         &mut self,
         name: &SnapshotName,
         received: &IndexedFile,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BackupError> {
         let path = self.folder.join(&name.name);
         if files::exists(&path)? && !received.is_intact(&path)? {
             self.set_aside(name)?;
@@ -124,25 +128,31 @@ impl<'a> Copies<'a> {
     }
 
     /// Records a file that the folder now has.
-    pub(super) fn add(&mut self, name: SnapshotName, file: IndexedFile) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, name: SnapshotName, file: IndexedFile) -> Result<(), BackupError> {
         self.index.files.insert(name.name.clone(), file);
         self.names.insert(name);
         self.store()
     }
 
-    /// Records that a member confirms the `newest` file, and the settings of the cluster.
-    pub(super) fn confirm(&mut self, newest: &str, listing: &BackupListing) -> Result<(), Failure> {
+    /// Records that a member confirms the `newest` file, the settings of the cluster, and the
+    /// trusted certificates in `ca_file`.
+    pub(crate) fn confirm(
+        &mut self,
+        newest: &str,
+        listing: &BackupListing,
+        ca_file: Option<&Path>,
+    ) -> Result<(), BackupError> {
         self.index.confirmed = Some(newest.to_owned());
         self.index.settings.clone_from(&listing.settings);
-        if let Some(file) = std::env::var_os(CA_FILE) {
-            self.index.trusted = certificate_digests(Path::new(&file));
+        if let Some(file) = ca_file {
+            self.index.trusted = certificate_digests(file);
         }
         self.store()
     }
 
     /// Records the verdicts of `listing`, and marks the files that can get none any more. The
     /// folder must have the content of each listed file.
-    pub(super) fn review(&mut self, listing: &BackupListing) -> Result<(), Failure> {
+    pub(crate) fn review(&mut self, listing: &BackupListing) -> Result<(), BackupError> {
         let mut superseded_at = BTreeMap::new();
         let mut listed = BTreeSet::new();
         for member in &listing.members {
@@ -198,7 +208,7 @@ impl<'a> Copies<'a> {
     }
 
     /// Marks the file `name` as unverified, unless the folder also has it with a mark.
-    fn mark(&mut self, name: &SnapshotName) -> Result<(), Failure> {
+    fn mark(&mut self, name: &SnapshotName) -> Result<(), BackupError> {
         let [marked, lost] = [SnapshotState::Unverified, SnapshotState::LostKeys]
             .map(|state| name.clone().marked(state));
         if self.names.contains(&marked) || self.names.contains(&lost) {
@@ -208,26 +218,24 @@ impl<'a> Copies<'a> {
         if let Some(file) = self.rename(name, &marked.name)? {
             self.index.files.insert(marked.name.clone(), file);
         }
-        let warning = format!(
+        (self.report)(Event::Warning(format!(
             "'{}' may have the last copy of a key, because the cluster has never compared it with \
              a later snapshot. It is kept; check it with 'kes cluster snapshot merge --dry-run \
              FILE'",
             self.folder.join(&marked.name).display()
-        );
-        print_labeled_error("WARNING:", &warning);
+        )));
         self.names.insert(marked);
         Ok(())
     }
 
-    fn set_aside(&mut self, name: &SnapshotName) -> Result<(), Failure> {
+    fn set_aside(&mut self, name: &SnapshotName) -> Result<(), BackupError> {
         let aside = format!("{}.{}{DAMAGED_SUFFIX}", name.name, Timestamp::now().seconds);
         self.rename(name, &aside)?;
 
-        let warning = format!(
+        (self.report)(Event::Warning(format!(
             "the copy of {} is damaged, and is now called '{aside}'; check the disk",
             name.name
-        );
-        print_labeled_error("WARNING:", &warning);
+        )));
         Ok(())
     }
 
@@ -236,7 +244,7 @@ impl<'a> Copies<'a> {
         &mut self,
         name: &SnapshotName,
         new_name: &str,
-    ) -> Result<Option<IndexedFile>, Failure> {
+    ) -> Result<Option<IndexedFile>, BackupError> {
         let path = self.folder.join(&name.name);
         match rename_without_replacing(&path, &self.folder.join(new_name)) {
             // Another job has been faster.
@@ -247,9 +255,9 @@ impl<'a> Copies<'a> {
         Ok(self.index.files.remove(&name.name))
     }
 
-    fn store(&mut self) -> Result<(), Failure> {
+    fn store(&mut self) -> Result<(), BackupError> {
         if self.index != self.stored {
-            let text = serde_json::to_string_pretty(&self.index).map_err(Failure::Json)? + "\n";
+            let text = serde_json::to_string_pretty(&self.index)? + "\n";
             copy::replace(&Index::path(self.folder, &self.cluster), text.as_bytes())?;
             self.stored.clone_from(&self.index);
         }

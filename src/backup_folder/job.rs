@@ -22,35 +22,36 @@ use keswick_wire::backup::{BackupListing, MemberSnapshots};
 use keswick_wire::diagnosis::{SnapshotFile, SnapshotState};
 use sha2::{Digest as _, Sha256};
 
-use super::copies::Copies;
-use super::copy;
-use crate::failure::{Failure, OrFailure};
-use crate::snapshot_files::folder::{Folder, SnapshotName, is_cluster_id};
-use crate::snapshot_files::index::IndexedFile;
-use crate::snapshot_files::names;
-use crate::terminal::output::{Output, print_labeled_error, print_note};
+use crate::copies::Copies;
+use crate::copy;
+use crate::error::BackupError;
+use crate::event::{Event, Report};
+use crate::folder::{Folder, SnapshotName, is_cluster_id};
+use crate::index::IndexedFile;
+use crate::names;
 
 /// Interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a member has confirmed.
-pub(super) struct Success {
+pub struct Success {
     /// Name of the folder's newest snapshot.
-    pub(super) newest: String,
+    pub newest: String,
     /// Seconds for which the snapshot may lack changes.
-    pub(super) lag: u64,
+    pub lag: u64,
     /// Whether the keys are in an external keystore, and thus not in the snapshot.
-    pub(super) keys_elsewhere: bool,
+    pub keys_elsewhere: bool,
 }
 
 /// One run of `kes backup`.
-pub(super) struct Job<'a> {
+pub struct Job<'a> {
     client: &'a Client,
     folder: &'a Path,
-    /// Whether to print a line for each new file.
-    is_verbose: bool,
+    /// File with the certificates that `client` trusts, or `None` if it trusts those of the system.
+    ca_file: Option<&'a Path>,
+    report: Report<'a>,
     /// Names of the files that this run has added.
-    pub(super) added: Vec<String>,
+    pub added: Vec<String>,
     /// Why the last attempt has not copied some files.
     copy_errors: Vec<String>,
     /// Whether a listed file was removed or renamed before the last attempt could fetch it.
@@ -61,16 +62,20 @@ pub(super) struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    pub(super) fn new(
+    /// Creates `folder` if it is missing, and removes the unfinished files of killed jobs. The
+    /// index will record the certificates in `ca_file`, which `client` trusts.
+    pub fn new(
         client: &'a Client,
         folder: &'a Path,
-        is_verbose: bool,
-    ) -> Result<Self, Failure> {
+        ca_file: Option<&'a Path>,
+        report: Report<'a>,
+    ) -> Result<Self, BackupError> {
         copy::prepare(folder)?;
         Ok(Self {
             client,
             folder,
-            is_verbose,
+            ca_file,
+            report,
             added: Vec::new(),
             copy_errors: Vec::new(),
             has_missed_file: false,
@@ -80,7 +85,7 @@ impl<'a> Job<'a> {
 
     /// Copies files until the newest one is confirmed. Fails if that takes longer than `timeout`
     /// after the first attempt, or if waiting can't help.
-    pub(super) async fn run(&mut self, timeout: Duration) -> Result<Success, Failure> {
+    pub async fn run(&mut self, timeout: Duration) -> Result<Success, BackupError> {
         let mut result = self.attempt().await?;
         // If the listing was outdated, get a new one immediately.
         if self.has_missed_file {
@@ -88,11 +93,9 @@ impl<'a> Job<'a> {
         }
 
         if let Err(reason) = &result
-            && Output::detect().terminal
             && !timeout.is_zero()
         {
-            let limit = display_seconds(timeout.as_secs());
-            print_note(&format!("waiting for up to {limit}: {reason}"));
+            (self.report)(Event::Waiting(reason.clone()));
         }
         let start = Instant::now();
         while result.is_err() && start.elapsed() < timeout {
@@ -101,14 +104,14 @@ impl<'a> Job<'a> {
         }
 
         for error in &self.copy_errors {
-            print_labeled_error("WARNING:", error);
+            (self.report)(Event::Warning(error.clone()));
         }
         result.map_err(|reason| incomplete(&reason))
     }
 
     /// Lists and copies once. The outer error ends the job. The inner error says why the backup is
     /// not complete yet, which another attempt may change.
-    async fn attempt(&mut self) -> Result<Result<Success, String>, Failure> {
+    async fn attempt(&mut self) -> Result<Result<Success, String>, BackupError> {
         // The cluster is usually that of the folder's newest file.
         let folder = Folder::read(self.folder)?;
         let last_cluster = folder
@@ -116,7 +119,7 @@ impl<'a> Job<'a> {
             .first()
             .map(|newest| &newest.cluster);
         let copies = last_cluster
-            .map(|cluster| Copies::read(self.folder, cluster))
+            .map(|cluster| Copies::read(self.folder, cluster, self.report))
             .transpose()?;
         let reported = copies.as_ref().and_then(held_content).map(str::to_owned);
 
@@ -136,7 +139,7 @@ impl<'a> Job<'a> {
                      check that the cluster has not lost its data"
                 )));
             }
-            result => result.or_failure("failed to list the snapshots: ")?,
+            result => result.map_err(BackupError::Listing)?,
         };
         let listing = &source.listing;
         if listing.is_unused {
@@ -154,7 +157,7 @@ impl<'a> Job<'a> {
         }
         let mut copies = match copies {
             Some(copies) if copies.cluster == listing.cluster_id => copies,
-            _ => Copies::read(self.folder, &listing.cluster_id)?,
+            _ => Copies::read(self.folder, &listing.cluster_id, self.report)?,
         };
 
         // Record the names of the admins and essential keys even if the copying has failed.
@@ -169,7 +172,7 @@ impl<'a> Job<'a> {
 
         match self.check_confirmation(listing, &copies, start.elapsed()) {
             Ok(success) => {
-                copies.confirm(&success.newest, listing)?;
+                copies.confirm(&success.newest, listing, self.ca_file)?;
                 if self.copy_errors.is_empty() && !self.has_missed_file {
                     copies.review(listing)?;
                 }
@@ -258,7 +261,7 @@ impl<'a> Job<'a> {
         &mut self,
         source: &BackupSource,
         copies: &mut Copies<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BackupError> {
         self.copy_errors.clear();
         self.has_missed_file = false;
 
@@ -309,7 +312,7 @@ impl<'a> Job<'a> {
         file: &SnapshotFile,
         local_name: &SnapshotName,
         copies: &mut Copies<'_>,
-    ) -> Result<Result<(), ClientError>, Failure> {
+    ) -> Result<Result<(), ClientError>, BackupError> {
         let path = self.folder.join(&local_name.name);
         let mut output = copy::start(&path, file.bytes, &source.listing.members)?;
         let size_mismatch =
@@ -353,16 +356,15 @@ impl<'a> Job<'a> {
         let is_new = copy::finish(output)?;
         copies.add(local_name.clone(), received)?;
         if is_new {
-            self.report(&local_name.name);
+            self.note_added(&local_name.name);
         }
 
         if local_name.state == SnapshotState::LostKeys {
-            let warning = format!(
+            (self.report)(Event::Warning(format!(
                 "{} has keys that the cluster has lost; see 'Scheduled snapshots' in \
                  operate/backup.md",
                 local_name.name
-            );
-            print_labeled_error("WARNING:", &warning);
+            )));
         }
         Ok(Ok(()))
     }
@@ -370,7 +372,7 @@ impl<'a> Job<'a> {
     /// Adds a file with the names of the cluster's named admins and essential keys (those that are
     /// marked for use without a quorum), if they have changed. Snapshots include neither, so a
     /// restore needs this record.
-    fn record_names(&mut self, listing: &BackupListing) -> Result<(), Failure> {
+    fn record_names(&mut self, listing: &BackupListing) -> Result<(), BackupError> {
         let Some(current) = &listing.names else {
             return Ok(());
         };
@@ -387,17 +389,14 @@ impl<'a> Job<'a> {
         // The file is not new if another job has stored it in the meantime.
         let is_new = copy::finish(output)?;
         if is_new {
-            self.report(&name);
+            self.note_added(&name);
         }
         Ok(())
     }
 
-    /// Notes the new file `name` in `added`, and prints it if the job is verbose.
-    fn report(&mut self, name: &str) {
-        if self.is_verbose {
-            // Ignore the error: a closed pipe must not stop the backup.
-            let _ = Output::detect().print(&format!("added {name}\n"));
-        }
+    /// Notes the new file `name` in `added`, and reports it.
+    fn note_added(&mut self, name: &str) {
+        (self.report)(Event::Added(name.to_owned()));
         self.added.push(name.to_owned());
     }
 }
@@ -444,6 +443,6 @@ fn member_errors(listing: &BackupListing) -> String {
     escape_for_display(&text).into_owned()
 }
 
-fn incomplete(reason: &str) -> Failure {
-    Failure::Refused(format!("the backup is not complete: {reason}"))
+fn incomplete(reason: &str) -> BackupError {
+    BackupError::Refused(format!("the backup is not complete: {reason}"))
 }
