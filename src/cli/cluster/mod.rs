@@ -37,6 +37,7 @@ use super::failure::Failure;
 use super::init::{add_node, save_id};
 use super::terminal::output::{Output, report_change};
 use super::terminal::watch::watch;
+use super::terminal::width::{columns, pad};
 use super::{block_on, deploy, diagnose, loaded_directory};
 use args::{ClusterCommand, ServerCommandArgs};
 
@@ -161,12 +162,13 @@ async fn server_request(
 
 /// Formats label and value pairs as aligned rows.
 fn rows(output: &Output, rows: &[(&str, String)]) -> String {
-    let width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
+    let width = rows
+        .iter()
+        .map(|(label, _)| columns(label))
+        .max()
+        .unwrap_or(0);
     let row = |(label, value): &(&str, String)| {
-        let label = output.paint(
-            super::terminal::output::Style::FAINT,
-            &format!("{label:<width$}"),
-        );
+        let label = output.paint(super::terminal::output::Style::FAINT, &pad(label, width));
         output.wrap(&format!("  {label} "), value)
     };
     rows.iter().map(row).collect()

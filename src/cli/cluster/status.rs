@@ -15,6 +15,7 @@ use super::args::StatusArgs;
 use super::{json_text, rows};
 use crate::failure::{Failure, NO_PREFIX, OrFailure};
 use crate::terminal::output::{Output, Style, json};
+use crate::terminal::width::align;
 use crate::wait::{NotYet, wait_until};
 
 const GOOD: Style = Style::rgb(0x0000_f700).bold();
@@ -360,26 +361,14 @@ fn member_table(output: &Output, status: &ClusterStatus) -> String {
     // Sort by name, because servers list members by ID.
     lines.sort();
 
-    let widths: [usize; 8] = std::array::from_fn(|column| {
-        let cells = lines.iter().map(|line| line[column].chars().count());
-        cells.max().unwrap_or(0).max(HEADER[column].len())
-    });
-    let line = |cells: [&str; 8]| {
-        let padded = cells
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:<width$}"));
-        format!("  {}", padded.collect::<Vec<_>>().join(" ").trim_end())
-    };
-
-    let mut text = format!("{}\n", output.paint(Style::FAINT, &line(HEADER)));
-    for cells in &lines {
-        let line = line(cells.each_ref().map(String::as_str));
+    let (header, aligned) = align(HEADER, &lines, " ");
+    let mut text = output.paint(Style::FAINT, &format!("  {header}")) + "\n";
+    for (cells, line) in lines.iter().zip(aligned) {
         // Highlight the last column unless the member is healthy.
         let [.., health] = cells;
         text.push_str(&match line.strip_suffix(health.as_str()) {
-            Some(start) if health != OK => format!("{start}{}\n", output.paint(BAD, health)),
-            _ => format!("{line}\n"),
+            Some(start) if health != OK => format!("  {start}{}\n", output.paint(BAD, health)),
+            _ => format!("  {line}\n"),
         });
     }
     output.fit_table(text, HEADER, &lines)

@@ -1,5 +1,5 @@
-//! Tests the files that `kes init` writes. `cluster-tests/commands/first_steps.rs` starts servers
-//! with them.
+//! Tests the files that `kes init` writes. `cluster-tests/commands/general/first_steps.rs` starts
+//! servers with them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

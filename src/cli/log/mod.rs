@@ -19,6 +19,7 @@ use super::connect;
 use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::output::{Output, Style, print_labeled_error, print_stderr};
 use super::terminal::time;
+use super::terminal::width::pad;
 
 /// Prefix for connection errors. It says "error log" for the audit stream too, because scripts may
 /// match the text.
@@ -200,11 +201,11 @@ fn audit_line(output: &Output, event: &AuditEvent) -> String {
     };
 
     format!(
-        "{}    {status}     {:<20}    {:<15}    {:<30}    {}",
+        "{}    {status}     {}    {}    {}    {}",
         time::time_of_day_in_server_zone(&event.time),
-        escape_for_display(&identity),
-        escape_for_display(ip),
-        escape_for_display(&event.request.path),
+        pad(&escape_for_display(&identity), 20),
+        pad(&escape_for_display(ip), 15),
+        pad(&escape_for_display(&event.request.path), 30),
         duration::format(event.response.time),
     )
 }

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::terminal::output::{Output, Style, json};
+use crate::terminal::width::align;
 
 /// Timeout for a status request. It exceeds the server's own timeout for reaching its cluster.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
@@ -91,26 +92,13 @@ impl Table {
         ];
 
         let cells: Vec<[String; 10]> = self.endpoints.iter().map(Row::cells).collect();
-        let widths: [usize; 10] = std::array::from_fn(|column| {
-            let longest = cells.iter().map(|cells| cells[column].chars().count());
-            longest.max().unwrap_or(0).max(HEADER[column].len())
-        });
-        let line = |cells: [&str; 10]| {
-            cells
-                .iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:<width$}"))
-                .collect::<Vec<_>>()
-                .join("  ")
-                .trim_end()
-                .to_owned()
-        };
-
-        let header = format!("  {}\n", output.paint(Style::FAINT, &line(HEADER)));
-        let lines = cells
-            .iter()
-            .map(|cells| line(cells.each_ref().map(String::as_str)) + "\n")
+        let (header, lines) = align(HEADER, &cells, "  ");
+        let header = format!("  {}\n", output.paint(Style::FAINT, &header));
+        let lines = lines
+            .into_iter()
+            .map(|line| line + "\n")
             .collect::<Vec<_>>();
+
         // If the terminal is too narrow for the table, show each server as a list of labeled
         // values.
         let has_columns =

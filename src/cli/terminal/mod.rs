@@ -8,4 +8,4 @@ mod progress_line;
 pub(crate) mod question;
 pub(crate) mod time;
 pub(crate) mod watch;
-mod width;
+pub(crate) mod width;

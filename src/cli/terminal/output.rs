@@ -18,6 +18,7 @@ use zeroize::Zeroizing;
 
 use super::color::When;
 use super::progress_line::{write_stderr, write_stdout};
+use super::width::align;
 use crate::failure::Failure;
 
 /// The range of colors that a terminal supports.
@@ -257,33 +258,14 @@ impl Output {
                 escape_for_display(&cell).into_owned()
             }
         };
+        let rows = rows.map(|row| row.map(format_cell)).collect::<Vec<_>>();
 
-        let rows = [header.map(str::to_owned)]
+        let (header_line, lines) = align(header, &rows, "  ");
+        let table = [header_line]
             .into_iter()
-            .chain(rows.map(|row| row.map(format_cell)))
-            .collect::<Vec<_>>();
-
-        // One long cell must not widen all rows.
-        let width = |column: usize| {
-            rows.iter()
-                .map(|row| row[column].chars().count())
-                .filter(|width| *width <= 80)
-                .max()
-                .unwrap_or(0)
-        };
-        let widths: [usize; N] = std::array::from_fn(width);
-
-        let line = |row: &[String; N]| {
-            row.iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:<width$}  "))
-                .collect::<String>()
-        };
-        let table = rows
-            .iter()
-            .map(|row| format!("{}\n", line(row).trim_end()))
-            .collect();
-        self.fit_table(table, header, &rows[1..])
+            .chain(lines)
+            .map(|line| line + "\n");
+        self.fit_table(table.collect(), header, &rows)
     }
 
     /// Applies `style` to `text`, limited to what standard output supports.

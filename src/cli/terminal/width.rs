@@ -5,22 +5,52 @@
 
 use keswick_base::os::system;
 use keswick_base::text::printable::escape_for_display;
+use unicode_width::UnicodeWidthStr;
 
 use super::output::Output;
 
 /// Indentation of the fields of a record, and of the rest of a continued command.
 const INDENT: usize = 4;
 
+/// Largest width of a cell that widens its column. One long cell must not widen all rows.
+const CELL_COLUMNS_MAX: usize = 80;
+
 /// Returns the number of columns that `line` takes, without its color codes.
-fn columns(line: &str) -> usize {
+pub(crate) fn columns(line: &str) -> usize {
     // A color code runs from an escape character to the next `m`.
     let mut parts = line.split('\x1b');
     let first = parts.next().into_iter();
     let after_codes = parts.map(|part| part.split_once('m').map_or(part, |(_, text)| text));
-    first
-        .chain(after_codes)
-        .map(|text| text.chars().count())
-        .sum()
+    first.chain(after_codes).map(UnicodeWidthStr::width).sum()
+}
+
+/// Appends spaces to `text` until it takes `width` columns. A width in a format string counts
+/// characters, so it is only right for ASCII text.
+pub(crate) fn pad(text: &str, width: usize) -> String {
+    text.to_owned() + &" ".repeat(width.saturating_sub(columns(text)))
+}
+
+/// Returns the line of `header` and the lines of `rows`, with `separator` between aligned columns.
+pub(crate) fn align<const N: usize>(
+    header: [&str; N],
+    rows: &[[String; N]],
+    separator: &str,
+) -> (String, Vec<String>) {
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        rows.iter()
+            .map(|row| columns(&row[column]))
+            .filter(|width| *width <= CELL_COLUMNS_MAX)
+            .fold(columns(header[column]), usize::max)
+    });
+
+    let line = |cells: [&str; N]| {
+        let padded: [String; N] = std::array::from_fn(|column| pad(cells[column], widths[column]));
+        padded.join(separator).trim_end().to_owned()
+    };
+    let lines = rows
+        .iter()
+        .map(|row| line(row.each_ref().map(String::as_str)));
+    (line(header), lines.collect())
 }
 
 /// Appends `words` to `start`, and begins a new line with `indent` spaces whenever one is full.
@@ -192,6 +222,15 @@ mod tests {
             table_for(Some(32)),
             "a-name-that-is-wider-than-the-terminal\n    Keys: first-key, second-key,\n    \
              third-key Count: 1\n"
+        );
+    }
+
+    #[test]
+    fn wide_and_combining_characters_keep_the_columns_aligned() {
+        let rows = [["鍵の名前", "1"], ["e\u{301}", "2"]].map(|row| row.map(str::to_owned));
+        assert_eq!(
+            output(None).table(["Name", "Count"], rows.into_iter()),
+            "Name      Count\n鍵の名前  1\ne\u{301}         2\n"
         );
     }
 
