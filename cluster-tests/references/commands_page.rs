@@ -16,8 +16,7 @@ struct CommandHelp {
     /// Full name, such as `kes key create`.
     name: String,
     purpose: String,
-    /// Full name and purpose of each subcommand.
-    subcommands: Vec<(String, String)>,
+    subcommands: Vec<Self>,
     /// All other paragraphs: usage, options, notes and examples.
     paragraphs: Vec<String>,
 }
@@ -33,7 +32,8 @@ struct OptionHelp<'a> {
 }
 
 pub(super) fn render() -> String {
-    let commands = read_all(&TestDirectory::new(), "kes");
+    let program = CommandHelp::read(&TestDirectory::new(), "kes");
+    let commands = program.with_all_below();
     let shared = shared_options(&commands);
 
     let mut page = format!(
@@ -47,21 +47,26 @@ pub(super) fn render() -> String {
     page
 }
 
-/// Returns the help of the command `name`, followed by that of all commands below it.
-fn read_all(run: &TestDirectory, name: &str) -> Vec<CommandHelp> {
-    let command = CommandHelp::read(run, name);
-    let below: Vec<_> = command
-        .subcommands
-        .iter()
-        .flat_map(|(name, _)| read_all(run, name))
-        .collect();
-    std::iter::once(command).chain(below).collect()
+/// Joins each description of an option or a command that continues on further lines.
+fn unwrap_descriptions(help: &str) -> String {
+    let mut lines = Vec::<String>::new();
+    let mut is_list = false;
+    for line in help.lines() {
+        if !line.starts_with(' ') {
+            is_list = line == "Options:" || line.to_lowercase().ends_with("commands:");
+        }
+        match lines.last_mut() {
+            Some(last) if is_list && line.starts_with("       ") => last.extend([" ", line.trim()]),
+            _ => lines.push(line.to_owned()),
+        }
+    }
+    lines.join("\n")
 }
 
 /// Returns the options that at least [`SHARING_COMMANDS_MIN`] commands describe with the same words.
-fn shared_options(commands: &[CommandHelp]) -> BTreeSet<OptionHelp<'_>> {
+fn shared_options<'a>(commands: &[&'a CommandHelp]) -> BTreeSet<OptionHelp<'a>> {
     let mut counts = BTreeMap::<_, usize>::new();
-    for option in commands.iter().flat_map(CommandHelp::options) {
+    for option in commands.iter().copied().flat_map(CommandHelp::options) {
         *counts.entry(option).or_default() += 1;
     }
     counts.retain(|_, count| *count >= SHARING_COMMANDS_MIN);
@@ -90,11 +95,11 @@ fn shared_section(shared: &BTreeSet<OptionHelp<'_>>) -> String {
 }
 
 impl CommandHelp {
-    /// Runs the command `name` with `--help`.
+    /// Runs the command `name`, and each command below it, with `--help`.
     fn read(run: &TestDirectory, name: &str) -> Self {
         let args: Vec<_> = name.split(' ').skip(1).chain(["--help"]).collect();
         let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
-        let help = String::from_utf8(output.stdout).expect("text");
+        let help = unwrap_descriptions(&String::from_utf8(output.stdout).expect("text"));
 
         let mut paragraphs: Vec<_> = help.trim_end().split("\n\n").collect();
         let usage = paragraphs[0].strip_prefix("Usage:\n").expect(&help);
@@ -102,14 +107,18 @@ impl CommandHelp {
         let purpose = paragraphs.remove(1);
 
         let lists = paragraphs.extract_if(.., |text| {
-            text.starts_with("Commands:") || text.contains(" commands:\n  ")
+            let heading = text.lines().next().unwrap_or_default();
+            heading == "Commands:"
+                || heading.ends_with(" commands:")
+                || heading.starts_with("Other commands,")
         });
+        // A line has either a command and its purpose, or only the names of commands.
         let subcommands = lists
             .flat_map(|list| list.lines().skip(1))
-            .map(|line| {
-                let (word, purpose) = line.trim().split_once(' ').expect("a command");
-                (format!("{name} {word}"), purpose.trim().to_owned())
-            })
+            .flat_map(|line| line.trim().split("  ").take(1))
+            .flat_map(|words| words.split([',', ' ']))
+            .filter(|word| !word.is_empty())
+            .map(|word| Self::read(run, &format!("{name} {word}")))
             .collect();
 
         Self {
@@ -118,6 +127,12 @@ impl CommandHelp {
             subcommands,
             paragraphs: paragraphs.into_iter().map(str::to_owned).collect(),
         }
+    }
+
+    /// Returns this command, followed by all commands below it.
+    fn with_all_below(&self) -> Vec<&Self> {
+        let below = self.subcommands.iter().flat_map(Self::with_all_below);
+        std::iter::once(self).chain(below).collect()
     }
 
     /// Returns the options in the order of the help text. Omits `--help`, which every command has.
@@ -139,7 +154,7 @@ impl CommandHelp {
         if !self.subcommands.is_empty() {
             text.push_str("\n| command | purpose |\n|---|---|\n");
         }
-        for (name, purpose) in &self.subcommands {
+        for Self { name, purpose, .. } in &self.subcommands {
             let anchor = name.replace(' ', "-");
             text.push_str(&format!("| [{name}](#{anchor}) | {} |\n", escape(purpose)));
         }

@@ -4,7 +4,7 @@ use crate::commands::new_cluster::NewCluster;
 use crate::harness::machine::prerequisite::faketime_library;
 
 /// Defines a shell function that runs the examples of a command in their order.
-const EXAMPLES: &str = r#"examples() { lines=$(kes "$@" --help | sed -n 's/^    \$ //p'); [ -n "$lines" ]; eval "$lines"; }"#;
+const EXAMPLES: &str = r#"examples() { lines=$(kes "$@" --help | sed -n '/^    \$ /,$ { s/^    \$ //; p; }'); [ -n "$lines" ]; eval "$lines"; }"#;
 
 #[test]
 fn lists_creations_and_plaintexts_work_in_scripts() {
@@ -41,7 +41,7 @@ fn the_examples_of_the_help_texts_work_in_their_order() {
         examples key rm; examples key purge; examples key create; examples key edit
         for name in grant ls revoke; do examples access $name; done
         for name in key verify search; do examples audit $name; done
-        kes cluster unseal --help | grep -E -- '--server ([^,]*:7373,?){{3}}$'"#
+        kes cluster unseal --help | tr -d '\\\n' | grep -E -- '--server +([^,]*:7373,?){{3}}'"#
     ));
 }
 

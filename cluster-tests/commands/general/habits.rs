@@ -172,6 +172,14 @@ fn a_new_cluster_raises_no_alarm() {
 }
 
 #[test]
+fn the_first_help_text_is_short_and_begins_with_the_daily_commands() {
+    let help = NewCluster::init(1).succeeds("kes --help");
+    assert!(help.lines().count() <= 42, "{help}");
+    assert!(help.find("\n  key ") < help.find("\n  server "), "{help}");
+    assert!(!help.contains("update"), "{help}");
+}
+
+#[test]
 fn tables_fit_a_terminal_of_80_columns_without_cutting_a_name() {
     let (cluster, _server) = NewCluster::init_with(1, &["--audit"]).start_single_node();
     let name = "n".repeat(60);

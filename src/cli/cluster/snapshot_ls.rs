@@ -88,7 +88,7 @@ struct File {
 
 impl File {
     /// Describes the file in one line. With `shows_folder`, the line has the whole path. Otherwise
-    /// it has only the name, and fits a terminal of 100 columns.
+    /// it has only the name.
     fn line(&self, shows_folder: bool) -> String {
         let time = format_in_local_zone(&self.time);
         let size = size(self.bytes);
@@ -136,9 +136,16 @@ async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
     let text = files
         .iter()
         .map(|file| file.line(!output.terminal))
-        .map(|line| format!("{}\n", escape_for_display(&line)))
+        .map(|line| wrapped(&output, &line))
         .collect::<String>();
     output.print(&text)
+}
+
+/// Returns `line` for display. Words that don't fit into the terminal continue on the next line.
+fn wrapped(output: &Output, line: &str) -> String {
+    let line = escape_for_display(line);
+    let text = line.trim_start();
+    output.wrap(&line[..line.len() - text.len()], text)
 }
 
 /// Runs `kes cluster snapshot ls`.
@@ -182,7 +189,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
             .iter()
             .flat_map(|node| node.lines(output.terminal))
             .chain([String::new(), backup.to_string()])
-            .map(|line| format!("{}\n", escape_for_display(&line)))
+            .map(|line| wrapped(&output, &line))
             .collect::<String>();
         output.print(&text)?;
     }

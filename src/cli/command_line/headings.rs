@@ -1,15 +1,9 @@
 //! Puts the long lists of commands in the help texts under headings.
 
 /// A command, a heading, and the subcommands below that heading.
-const GROUPS: [(&str, &str, &str); 13] = [
-    (
-        "kes",
-        "Server",
-        "init server sidecar reload cert cluster backup migrate kubernetes-kms",
-    ),
-    ("kes", "Key", "key file kv ls"),
-    ("kes", "Access", "access policy identity audit"),
-    ("kes", "Monitoring", "status diagnose log metric"),
+const GROUPS: [(&str, &str, &str); 11] = [
+    ("kes", "Daily", "overview diagnose key access audit file"),
+    ("kes", "Server", "init server cluster backup cert reload"),
     (
         "kes key",
         "Basic",
@@ -34,15 +28,11 @@ const GROUPS: [(&str, &str, &str); 13] = [
         "snapshot recover bootstrap site essential-key",
     ),
     ("kes cluster", "Secret", "root-key unseal join-secret"),
-    (
-        "kes cluster",
-        "Setup",
-        "save-id upgrade migrate deploy-step",
-    ),
+    ("kes cluster", "Setup", "save-id upgrade migrate"),
 ];
 
 /// Splits the list `Commands` in the `help` text of `command` into its groups. Subcommands without
-/// a group come last.
+/// a group come last, with only their names.
 pub(super) fn group_commands(command: &str, help: &str) -> String {
     let groups = GROUPS
         .iter()
@@ -69,7 +59,13 @@ pub(super) fn group_commands(command: &str, help: &str) -> String {
         sections.push(format!("{heading} commands:\n{}", group_lines.join("\n")));
     }
     if !lines.is_empty() {
-        sections.push(format!("Other commands:\n{}", lines.join("\n")));
+        let names = lines
+            .iter()
+            .filter_map(|line| line.split_whitespace().next());
+        let names = names.collect::<Vec<_>>().join(", ");
+        sections.push(format!(
+            "Other commands, each with its own --help:\n  {names}"
+        ));
     }
 
     help.replacen(list, &sections.join("\n\n"), 1)

@@ -37,22 +37,17 @@ use super::update::args::UpdateArgs;
 /// End of the program's help text and manual page.
 const OVERVIEW: &str = "\
 Environment:
-    KES_SERVER       Comma-separated servers; 127.0.0.1:7373 by default. Without a port: 443
-    KES_API_KEY      API key of the client; or set KES_CLIENT_KEY and KES_CLIENT_CERT to files
-    KES_CA_FILE      Certificates of the servers or their CA; those of the system by default
+    KES_SERVER   Comma-separated servers; 127.0.0.1:7373 by default. Without a port: 443
+    KES_API_KEY  API key of the client; or set KES_CLIENT_KEY and KES_CLIENT_CERT to files
+    KES_CA_FILE  Certificates of the servers or their CA; those of the system by default
 
-MINIO_KES_SERVER and MINIO_KES_API_KEY take precedence if they are set.
-
-Files of the packages:
-    /etc/kes/config.yml       Configuration of the service
-    /usr/share/doc/keswick    Manual; begin with start/getting-started.md
+MINIO_KES_SERVER and MINIO_KES_API_KEY take precedence. Packages install the manual in
+/usr/share/doc/keswick; begin with start/getting-started.md.
 
 Examples:
     $ kes init --audit
     $ kes server --config kes-cluster/node1/config.yml >server.log 2>&1 &
-    $ . kes-cluster/admin.env && kes cluster status --wait
-    $ kes key create my-key
-    $ kes diagnose";
+    $ . kes-cluster/admin.env && kes cluster status --wait && kes key create my-key";
 
 /// Run and administer a key management server
 #[derive(Parser)]
@@ -175,6 +170,7 @@ pub(crate) enum Command {
     KubernetesKms(KubernetesKmsArgs),
     Completion(CompletionArgs),
     Man(ManArgs),
+    #[command(hide = true)]
     Update(UpdateArgs),
     /// Print version, platform and license
     #[command(

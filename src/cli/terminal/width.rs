@@ -12,6 +12,9 @@ use super::output::Output;
 /// Indentation of the fields of a record, and of the rest of a continued command.
 const INDENT: usize = 4;
 
+/// Width of help texts in a pipe or a wide terminal.
+const HELP_COLUMNS_MAX: usize = 100;
+
 /// Largest width of a cell that widens its column. One long cell must not widen all rows.
 const CELL_COLUMNS_MAX: usize = 80;
 
@@ -152,11 +155,17 @@ impl Output {
     pub(crate) fn wrap_help(&self, help: &str) -> String {
         let is_prose = |line: &str| !line.is_empty() && !line.starts_with(' ');
 
+        let width = self.width.unwrap_or(usize::MAX).min(HELP_COLUMNS_MAX);
+        let output = Self {
+            width: Some(width),
+            ..*self
+        };
+
         // Consecutive lines of prose form one paragraph. Any other line is wrapped on its own.
         let lines = help.lines().collect::<Vec<_>>();
         lines
             .chunk_by(|one, next| is_prose(one) && is_prose(next))
-            .map(|lines| self.wrap_help_part(&lines.join("\n")))
+            .map(|lines| output.wrap_help_part(&lines.join("\n")))
             .collect()
     }
 

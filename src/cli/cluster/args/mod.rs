@@ -56,6 +56,7 @@ pub(crate) enum ClusterCommand {
                       Examples:\n    $ kes cluster replace node3"
     )]
     Replace(ServerCommandArgs),
+    #[command(hide = true)]
     DeployStep(DeployStepArgs),
     Erase(EraseArgs),
     #[command(aliases = ["rm", "delete"])]

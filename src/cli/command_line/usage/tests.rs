@@ -373,6 +373,6 @@ fn the_help_of_every_command_fits_80_columns_and_keeps_its_words() {
             "{wrapped}"
         );
         assert_eq!(words(&wrapped), words(&help));
-        assert_eq!(output(None).wrap_help(&help), help);
+        assert!(output(Some(100)).fits(&output(None).wrap_help(&help)));
     }
 }
