@@ -28,6 +28,7 @@ mod init;
 mod key;
 mod kubernetes_kms;
 mod kv;
+mod listing;
 mod loaded_directory;
 mod log;
 mod ls;

@@ -7,7 +7,8 @@ use crate::error::ConfigError;
 use crate::reader::Reader;
 use crate::section::Section;
 
-const CLIENTS_KEY_DEFAULT: &str = "aws-kms-clients";
+/// Default of the setting `aws_kms.clients_key`.
+pub const DEFAULT_CLIENTS_KEY: &str = "aws-kms-clients";
 
 /// Settings of the `aws_kms` section.
 pub struct AwsKmsConfig {
@@ -65,7 +66,7 @@ impl RawAwsKmsConfig {
     /// Validates the section and applies the defaults.
     pub(crate) fn resolve(self) -> Result<AwsKmsConfig, ConfigError> {
         let clients_key = if self.clients_key.is_empty() {
-            CLIENTS_KEY_DEFAULT.to_owned()
+            DEFAULT_CLIENTS_KEY.to_owned()
         } else {
             self.clients_key
         };

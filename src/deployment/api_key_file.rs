@@ -1,12 +1,15 @@
-//! Reads files with an API key, such as `admin.apikey`.
+//! Reads and encodes the files of an API key, such as `admin.apikey`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use keswick_base::os::files;
-use keswick_base::secret::SecretBytes;
+use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::{decoding, user_input};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
+use keswick_crypto::tls::certificate::{self, CertificateError, CertificateRequest};
+use keswick_crypto::tls::pem;
 
 use crate::DeploymentError;
 
@@ -26,4 +29,28 @@ pub fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKe
     } else {
         Ok(None)
     }
+}
+
+/// Returns the content of an API key file.
+pub fn api_key_line(key: &ApiKey) -> SecretString {
+    SecretString::new([key.to_text().expose(), "\n"].concat())
+}
+
+/// Returns `key` as a private key and a client certificate, both as PEM.
+pub fn client_key_pair(
+    key: &ApiKey,
+    lifetime: Duration,
+) -> Result<(SecretString, String), CertificateError> {
+    let request = CertificateRequest {
+        common_name: None,
+        dns: &[],
+        ips: &[],
+        not_after: lifetime,
+        server_auth: false,
+    };
+    let certificate = certificate::self_signed(key, &request)?;
+    Ok((
+        pem::encode_private_key(key.to_pkcs8_der().expose()),
+        pem::encode_certificate(&certificate),
+    ))
 }

@@ -3,9 +3,11 @@
 //! * [`directory`] reads and changes what `kes init` writes, and compares it with the cluster.
 //! * [`playbook`] plans what Ansible changes on each host.
 //! * [`access`] has the presets of policies, and finds out who may use which keys.
+//! * [`grant`] writes the credentials and settings of an application.
 //! * [`concurrent_reads`] sends a request for each of many names.
 //!
-//! This crate never prints or prompts. It returns its warnings, or adds them to the caller's list.
+//! This crate never prints or prompts. It returns its warnings, or passes them to the caller's list
+//! or callback.
 
 pub mod access;
 pub mod api_key_file;
@@ -13,6 +15,7 @@ pub mod concurrent_reads;
 pub mod directory;
 pub mod environment_file;
 mod error;
+pub mod grant;
 pub mod playbook;
 pub mod unchecked;
 pub mod written_environment;

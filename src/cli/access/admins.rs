@@ -1,7 +1,4 @@
-//! Grants and revokes the access of named admins.
-//!
-//! The *configured admin* is the identity in the setting `admin.identity`. It can add *named
-//! admins* to a cluster, each of which has its own API key and no policy.
+//! Grants and revokes the access of [named admins](keswick_deployment::access::admins).
 
 use std::path::Path;
 
@@ -11,41 +8,23 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::access::policies;
+use keswick_deployment::access::admins::{Grants, note_on_remaining_grants};
 use keswick_deployment::access::preset::Preset;
 use keswick_deployment::access::rights::existing_policy;
 use keswick_deployment::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
 use keswick_deployment::environment_file::with_optional_key;
-use serde::Serialize;
+use keswick_deployment::grant::client_kind::ClientKind;
+use keswick_deployment::grant::credentials::{ClientSettings, Credentials, Written};
 use serde_json::json;
 
 use super::args::GrantArgs;
-use super::client_kind::ClientKind;
-use super::credentials::{ClientSettings, Credentials, Written};
-use super::grant::indented;
-use super::trust::Servers;
+use super::grant::{find_servers, indented};
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::identity::assignments;
 use crate::loaded_directory;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
 use crate::unchecked::OrReport as _;
 use crate::unconfirmed;
-
-/// Returns the identity of the named admin `name`, or `None` if there is no such admin, or if the
-/// user may not list admins.
-pub(super) async fn identity_of(
-    client: &Client,
-    name: &str,
-) -> Result<Option<String>, ClientError> {
-    match client.roles_and_admins(name).await {
-        Ok(mut list) => Ok(list.admins.remove(name)),
-        // The user is no admin, and thus can't grant or revoke one. Let the command treat `name` as
-        // the name of a policy.
-        Err(ClientError::Api { status: 403, .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
 
 /// Updates an `admin.env` of an older release, so that it also works for named admins, who lack the
 /// key file of the configured admin.
@@ -99,7 +78,7 @@ pub(super) async fn grant(
         return Err(Failure::usage("kes access grant", message));
     }
 
-    let servers = Servers::find(client, args, directory).await?;
+    let servers = find_servers(client, args, directory).await?;
     match existing {
         // The admin has this API key already, so only the files need an update.
         Some(existing) if existing == identity.as_str() => {}
@@ -130,7 +109,7 @@ pub(super) async fn grant(
     let Written {
         changes,
         load_commands,
-    } = credentials.write(name, settings, &servers, args)?;
+    } = credentials.write(name, settings, &servers)?;
     update_admin_environment();
 
     let directory_text = directory.to_string_lossy();
@@ -155,40 +134,6 @@ pub(super) async fn grant(
             .collect::<String>(),
         indented(&load_commands)
     ))
-}
-
-/// The access that an admin has given to others, in the form of the JSON output.
-#[derive(Serialize)]
-struct Grants {
-    /// Names of the policies that the admin was the last to write.
-    policies: Vec<String>,
-    /// Identities to which the admin was the last to assign a policy.
-    identities: Vec<assignments::Assignment>,
-}
-
-impl Grants {
-    /// Lists the grants of the admin with the identity `admin`.
-    async fn made_by(admin: &str, client: &Client) -> Result<Self, ClientError> {
-        let mut policies = policies::all(client).await?;
-        policies.retain(|policy| policy.created_by == admin);
-
-        let mut identities =
-            assignments::describe(client, &client.list_identities("*").await?).await?;
-        identities.retain(|identity| identity.description.created_by == admin);
-        Ok(Self {
-            policies: policies.into_iter().map(|policy| policy.name).collect(),
-            identities,
-        })
-    }
-}
-
-/// Prints a note on how to find everything that the removed admin `name` has granted.
-pub(crate) fn note_remaining_grants(name: &str) {
-    print_note(&format!(
-        "what the admin has granted stays valid. Policies and identities name only who has \
-         written or assigned them last, so a list of these grants may be incomplete; see \
-         'kes audit search --client {name}'"
-    ));
 }
 
 /// Revokes the admin `name`, and lists the grants that outlive this admin.
@@ -236,7 +181,7 @@ pub(super) async fn revoke(
             ))?,
     };
 
-    note_remaining_grants(name);
+    print_note(&note_on_remaining_grants(name));
     if has_policy {
         let warning = format!(
             "the policy {} and its identities stay; to remove them, repeat this command",

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use keswick_deployment::access::preset::{self, Preset};
+use keswick_deployment::access::users::{Target, parse_key, parse_secret};
+use keswick_deployment::grant::credentials::parse_service_directory;
 
-use super::credentials::parse_service_directory;
-use super::users::{Target, parse_key, parse_secret};
 use crate::args::flags::ConnectionFlags;
 
 /// The commands under `kes access`.

@@ -4,11 +4,11 @@ use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::access::default_keys::of_policy;
 use keswick_deployment::access::preset::recorded_default_key;
+use keswick_deployment::grant::variable_files::VariableFiles;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::{KeyDescription, KeyEditRequest};
 use keswick_wire::policy::PolicyResponse;
 
-use super::variable_files::VariableFiles;
 use crate::failure::{Failure, OrFailure as _};
 use crate::terminal::output::print_labeled_error;
 use crate::unchecked::OrReport as _;

@@ -1,40 +1,16 @@
-//! `kes access ls`: lists every policy as an application, with the identities and login roles that
-//! have it.
-//!
-//! A *login role* is an entry of the setting `transit.login`, which gives a policy to the clients
-//! that log in with it. A *preset* is a template of rules, and a policy that matches no preset is
-//! *custom*.
+//! `kes access ls`: lists the applications, or who can use one key or secret.
 
-use std::collections::BTreeMap;
-
-use keswick_client::{Client, ClientError};
-use keswick_deployment::access::policies;
-use keswick_deployment::access::preset::{Preset, keys_of};
-use keswick_deployment::access::secrets::patterns_of;
-use serde::Serialize;
+use futures_util::future::select_ok;
+use keswick_base::text::quoting::quote;
+use keswick_client::Client;
+use keswick_deployment::access::applications;
+use keswick_deployment::access::users::{ALIAS_PREFIX, Report, Target};
 
 use super::args::AccessListArgs;
-use super::users;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
-use crate::identity::assignments;
-use crate::terminal::output::Output;
-
-/// One application, in the form of the JSON output.
-#[derive(Default, Serialize)]
-struct Application {
-    name: String,
-    /// Name of the preset, `custom`, or `None` if login roles name a policy that doesn't exist.
-    preset: Option<&'static str>,
-    /// Key patterns of the preset.
-    keys: Vec<String>,
-    /// Patterns of the KV secrets on which the application may do everything.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    kv: Vec<String>,
-    identities: Vec<String>,
-    login_roles: Vec<String>,
-}
+use crate::terminal::output::{Output, print_note};
 
 /// Runs `kes access ls`.
 pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
@@ -42,10 +18,10 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
     // With '--key' or '--kv', list only the clients that can use that key or KV secret.
     if let Some(target) = args.key.as_ref().or(args.kv.as_ref()) {
-        return users::run(&client, target.clone(), args.json).await;
+        return list_users(&client, target.clone(), args.json).await;
     }
 
-    let applications = fetch(&client)
+    let applications = applications::list(&client)
         .await
         .or_failure("failed to list the applications: ")?;
 
@@ -67,49 +43,75 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     output.print(&output.table(header, rows))
 }
 
-/// Returns all applications, followed by the named admins. Both are sorted by name.
-async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
-    let mut applications = BTreeMap::<_, Application>::new();
-    for policy in policies::all(client).await? {
-        let preset = Preset::of(&policy);
-        let application = applications.entry(policy.name.clone()).or_default();
-        application.preset = Some(preset.map_or("custom", Preset::name));
-        if preset.is_some() {
-            application.keys = keys_of(&policy).into_iter().map(str::to_owned).collect();
-        }
-        // Inactive rules for KV secrets are listed in the policy, but grant nothing.
-        if preset.is_some() && !policy.kv_rules_inactive {
-            application.kv = patterns_of(&policy)
-                .into_iter()
-                .map(str::to_owned)
-                .collect();
-        }
-    }
+/// Prints who can use `target`.
+async fn list_users(client: &Client, target: Target, json: bool) -> Result<(), Failure> {
+    let context = "failed to list the applications: ";
+    let servers = client.servers();
+    let listings = servers
+        .iter()
+        .map(|server| Box::pin(async move { Ok((server, server.roles_and_admins("").await?)) }));
+    // Use the first server that responds.
+    let ((server, list), _) = select_ok(listings).await.or_failure(context)?;
 
-    for assignment in assignments::describe(client, &client.list_identities("*").await?).await? {
-        if let Some(application) = applications.get_mut(&assignment.description.policy) {
-            application.identities.push(assignment.identity);
+    let target = resolve_alias(server, target).await?;
+    let report = Report::new(server, target, list)
+        .await
+        .or_failure(context)?;
+
+    let output = Output::detect();
+    if json {
+        return output.print_json(&report, true);
+    }
+    output.print(&users_table(&report, &output))?;
+    for note in &report.notes {
+        print_note(note);
+    }
+    Ok(())
+}
+
+/// Replaces an alias with its key. Policies see only the name of the key.
+async fn resolve_alias(server: &Client, target: Target) -> Result<Target, Failure> {
+    let Target::Key(name) = &target else {
+        return Ok(target);
+    };
+    let Some(alias) = name.strip_prefix(ALIAS_PREFIX) else {
+        return Ok(target);
+    };
+
+    let context = format!("failed to resolve {}: ", quote(name));
+    server
+        .resolve_alias(alias)
+        .await
+        .or_failure(&context)?
+        .map(Target::Key)
+        .ok_or_else(|| Failure::Refused(format!("{context}it refers to no key")))
+}
+
+/// Formats one row for each identity and login role.
+fn users_table(report: &Report, output: &Output) -> String {
+    let rows = report.users.iter().flat_map(|user| {
+        let operations = if user.admin {
+            "all".to_owned()
+        } else {
+            user.operations.join(",")
+        };
+        let mut clients = [&user.identities[..], &user.login_roles].concat();
+        // A policy without clients still gets a row.
+        if clients.is_empty() {
+            clients.push(String::new());
         }
-    }
-
-    // The empty prefix selects all login roles and named admins.
-    let list = client.roles_and_admins("").await?;
-    for (policy, roles) in list.login_roles {
-        applications.entry(policy).or_default().login_roles = roles;
-    }
-
-    let admins = list.admins.into_iter().map(|(name, identity)| Application {
-        name,
-        preset: Some(Preset::Admin.name()),
-        identities: vec![identity],
-        ..Application::default()
+        clients
+            .into_iter()
+            .map(move |client| [user.name.clone(), client, operations.clone()])
     });
-    Ok(applications
-        .into_iter()
-        .map(|(name, application)| Application {
-            name,
-            ..application
-        })
-        .chain(admins)
-        .collect())
+
+    let target = match &report.target {
+        Target::Key(name) => format!("key {}", quote(name)),
+        Target::Kv(path) => format!("secret {}", quote(path)),
+    };
+    format!(
+        "Access to the {target}, with the configuration of {}:\n\n{}",
+        quote(&report.node),
+        output.table(["Application", "Client", "Operations"], rows)
+    )
 }

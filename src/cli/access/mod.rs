@@ -7,18 +7,11 @@
 //! `transit.login`, which gives a policy to the clients that log in with it. A *named admin* is a
 //! further admin, who has no policy. `kes access` manages named admins too.
 
-pub(crate) mod admins;
+mod admins;
 pub(crate) mod args;
-mod client_kind;
-mod credentials;
 mod grant;
 mod key_protection;
 mod list;
-pub(crate) mod overlap;
-pub(crate) mod sidecar;
-mod trust;
-mod users;
-mod variable_files;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,10 +20,12 @@ use keswick_base::name::is_valid_name;
 use keswick_base::os::system;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::access::admins::identity_of;
 use keswick_deployment::access::preset::{Preset, keys_of};
 use keswick_deployment::access::rights::{existing_identity, existing_policy};
 use keswick_deployment::access::{default_keys, secrets};
 use keswick_deployment::api_key_file::read_api_key;
+use keswick_deployment::grant::credentials::API_KEY_FILE;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::error::POLICY_NOT_FOUND;
 use keswick_wire::message_texts::CLUSTER_FULL;
@@ -39,7 +34,6 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use self::args::{AccessCommand, RevokeArgs};
-use self::credentials::API_KEY_FILE;
 use super::args::positional::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
@@ -208,10 +202,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.connection)?.client;
 
     let context = format!("failed to end the access of {}: ", quote(name));
-    if let Some(identity) = admins::identity_of(&client, name)
-        .await
-        .or_failure(&context)?
-    {
+    if let Some(identity) = identity_of(&client, name).await.or_failure(&context)? {
         return admins::revoke(&client, name, &identity, args.json).await;
     }
 

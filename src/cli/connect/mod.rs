@@ -5,6 +5,7 @@
 //! string.
 
 pub(crate) mod dev_trust;
+pub(crate) mod sidecar;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};

@@ -35,10 +35,10 @@ use self::args::DiagnoseArgs;
 #[cfg(feature = "aws")]
 use self::store::run as diagnose_store;
 use super::args::positional::Arguments;
+use super::connect;
 use super::failure::Failure;
 use super::terminal::color::When;
 use super::terminal::output::{Output, Style, json, print_note};
-use super::{access, connect};
 use crate::loaded_directory;
 
 /// Time limit of the check of the default keys, so that it doesn't delay the rest.
@@ -60,7 +60,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     }
 
     let connection = match &args.sidecar {
-        Some(sidecar_directory) => access::sidecar::connect(sidecar_directory)?,
+        Some(sidecar_directory) => connect::sidecar::connect(sidecar_directory)?,
         None => connect::connect(&args.connection)?,
     };
 

@@ -4,10 +4,9 @@
 
 use std::path::Path;
 
+use keswick_deployment::grant::sidecar::{RENEW_CERTIFICATE, configured_servers};
 use keswick_diagnosis::{CHECK_DATES, CORRECT_CLOCKS, Finding, Severity};
 use keswick_wire::diagnosis::NodeReport;
-
-use crate::access::sidecar::{RENEW_CERTIFICATE, configured_servers};
 
 /// Replaces the advice in `finding` if a sidecar needs different steps than other servers.
 pub(super) fn adapt_advice(finding: &mut Finding) {

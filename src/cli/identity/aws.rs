@@ -6,6 +6,7 @@
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
+use keswick_config::DEFAULT_CLIENTS_KEY;
 use keswick_crypto::signing_secret::{secret_of, unsalted_message_for};
 use keswick_wire::aws_secrets::AwsSecretsRequest;
 
@@ -15,9 +16,6 @@ use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_stderr};
 use crate::terminal::time;
-
-/// Default of the setting `aws_kms.clients_key`.
-pub(crate) const DEFAULT_CLIENTS_KEY: &str = "aws-kms-clients";
 
 /// Time for which replaced secrets still work by default.
 const KEEP_OLD_SECONDS: u32 = 24 * 3600;

@@ -8,10 +8,7 @@ use keswick_base::os::files;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::duration::GoDuration;
 use keswick_base::text::redaction::has_key_prefix;
-use keswick_crypto::api_key::ApiKey;
-use keswick_crypto::tls::certificate::{self, CertificateRequest};
-use keswick_crypto::tls::pem;
-use keswick_deployment::api_key_file::read_api_key;
+use keswick_deployment::api_key_file::{client_key_pair, read_api_key};
 
 use super::IdentityError;
 use super::args::IdentityCertArgs;
@@ -43,7 +40,8 @@ pub(super) fn run(args: &IdentityCertArgs) -> Result<(), Failure> {
     };
     output_files.check_unused(args.force)?;
 
-    let (private_key, certificate) = for_client(&key, lifetime(args.expiry)?)?;
+    let (private_key, certificate) =
+        client_key_pair(&key, lifetime(args.expiry)?).map_err(IdentityError::from)?;
     output_files.write(&private_key, &certificate, args.force)?;
     print_confirmation(&format!(
         "Wrote the private key and the certificate of identity {}",
@@ -57,25 +55,6 @@ pub(super) fn lifetime(expiry: GoDuration) -> Result<Duration, Failure> {
     expiry
         .to_std()
         .ok_or_else(|| Failure::Refused("'--expiry' must not be negative".to_owned()))
-}
-
-/// Returns `key` as a private key and a client certificate, both as PEM.
-pub(crate) fn for_client(
-    key: &ApiKey,
-    lifetime: Duration,
-) -> Result<(SecretString, String), IdentityError> {
-    let request = CertificateRequest {
-        common_name: None,
-        dns: &[],
-        ips: &[],
-        not_after: lifetime,
-        server_auth: false,
-    };
-    let certificate = certificate::self_signed(key, &request)?;
-    Ok((
-        pem::encode_private_key(key.to_pkcs8_der().expose()),
-        pem::encode_certificate(&certificate),
-    ))
 }
 
 /// Output files for a private key and its certificate. Both may be the same file.

@@ -7,10 +7,9 @@
 //! requested file, and an API key is shown once.
 
 pub(crate) mod args;
-pub(crate) mod assignments;
-pub(crate) mod aws;
-pub(crate) mod key_pair;
-pub(crate) mod server;
+mod aws;
+mod key_pair;
+mod server;
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -26,13 +25,12 @@ use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::certificate::{self, CertificateRequest};
 use keswick_crypto::tls::certificate_key::CertificateKey;
 use keswick_crypto::tls::pem::{self, PemError};
-use keswick_deployment::api_key_file::parse_api_key_file;
+use keswick_deployment::api_key_file::{api_key_line, parse_api_key_file};
 use rustls_pki_types::CertificateDer;
 
 use self::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};
 use self::key_pair::KeyPairFiles;
 use super::failure::{Failure, IdentityError};
-use super::policy::change;
 use super::terminal::output::{Output, Style};
 use super::terminal::password;
 
@@ -55,7 +53,7 @@ pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
         Some(IdentityCommand::Info(info)) => server::info(info).await,
         Some(IdentityCommand::Ls(ls)) => server::list(ls).await,
         Some(IdentityCommand::Aws(aws)) => aws::run(aws).await,
-        Some(IdentityCommand::Rm(rm)) => change::remove_identity(rm).await,
+        Some(IdentityCommand::Rm(rm)) => server::remove(rm).await,
     }
 }
 
@@ -218,11 +216,6 @@ fn block(lines: &[&str]) -> String {
 /// Returns `text` with the first occurrence of `part` in bold.
 fn emphasize(output: &Output, text: &str, part: &str) -> String {
     text.replacen(part, &output.paint(Style::BOLD, part), 1)
-}
-
-/// Returns the content of an API key file.
-pub(crate) fn api_key_line(key: &ApiKey) -> SecretString {
-    SecretString::new([key.to_text().expose(), "\n"].concat())
 }
 
 /// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to

@@ -1,18 +1,27 @@
-//! `kes identity info` and `kes identity ls`: query the identities that a server knows.
+//! `kes identity info`, `ls` and `rm`: query and remove the identities that a server knows.
 
 use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
+use keswick_deployment::access::admins::note_on_remaining_grants;
+use keswick_deployment::access::assignments::{self, Assignment};
+use keswick_deployment::access::rights::existing_identity;
+use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::identity::SelfDescription;
 use keswick_wire::policy::Patterns;
+use serde_json::json;
 
 use super::args::IdentityListArgs;
-use super::assignments;
 use crate::args::DescribeArgs;
+use crate::args::NamesArgs;
+use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, NO_PREFIX, OrFailure};
-use crate::ls;
-use crate::terminal::output::{Output, Style};
+use crate::listing;
+use crate::terminal::output::{Output, Style, print_note, report_change};
 use crate::terminal::time;
+use crate::unchecked::print_notice;
+use crate::unconfirmed::change_each;
 
 const IDENTITY: Style = Style::rgb(0x002e_42d1);
 const POLICY: Style = Style::rgb(0x00d1_bd2e);
@@ -102,11 +111,11 @@ pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
     const CONTEXT: &str = "failed to list identities: ";
 
     let list = &args.list;
-    let pattern = ls::pattern("kes identity ls", &list.rest)?.unwrap_or_default();
+    let pattern = listing::pattern("kes identity ls", &list.rest)?.unwrap_or_default();
     let client = connect::connect(&list.connection)?.client;
-    let names = ls::fetch(CONTEXT, client.list_identities(pattern)).await?;
+    let names = listing::fetch(CONTEXT, client.list_identities(pattern)).await?;
     if !args.long {
-        return ls::print("Identity", names, list);
+        return listing::print("Identity", names, list);
     }
 
     let entries = assignments::describe(&client, &names)
@@ -116,8 +125,70 @@ pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
     if list.json {
         output.print_json(&entries, /* may_indent */ false)
     } else {
-        output.print(&assignments::table(&output, &entries))
+        output.print(&table(&output, &entries))
     }
+}
+
+/// Formats a table of identities and their policies.
+fn table(output: &Output, assignments: &[Assignment]) -> String {
+    const HEADER: [&str; 2] = ["Identity", "Policy"];
+
+    let rows = assignments
+        .iter()
+        .map(|assignment| {
+            let policy = match assignment.description.policy.as_str() {
+                "" if assignment.description.admin => "(admin)",
+                policy => policy,
+            };
+            [assignment.identity.as_str(), policy].map(|cell| escape_for_display(cell).into_owned())
+        })
+        .collect::<Vec<_>>();
+
+    let line = |[identity, policy]: [&str; 2]| format!("{identity:<64}  {policy}");
+    let mut table = output.paint(Style::UNDERLINE, &line(HEADER)) + "\n";
+    table.extend(
+        rows.iter()
+            .map(|[identity, policy]| line([identity, policy]) + "\n"),
+    );
+    // If the table is too wide for the terminal, print each row as a record instead.
+    output.fit_table(table, HEADER, &rows)
+}
+
+/// Runs `kes identity rm`.
+pub(crate) async fn remove(args: &NamesArgs) -> Result<(), Failure> {
+    Arguments::new("kes identity rm", &args.rest).required("identity")?;
+    let client = connect::connect(&args.connection)?.client;
+
+    change_each(&client, &args.rest, async |identity| {
+        let identity = user_input::trim_input(identity);
+        let context = format!("failed to remove identity {}: ", quote(identity));
+        // Describe the identity while it still exists, to learn whether it is an admin. The access
+        // that an admin has granted outlasts the admin, which deserves a note.
+        let former = existing_identity(&client, identity).await;
+        client
+            .delete_identity(identity)
+            .await
+            .or_failure(&context)?;
+
+        match former {
+            Ok(Some(former)) => {
+                if let Some(name) = admin_of_policy(&former.policy) {
+                    print_note(&note_on_remaining_grants(name));
+                }
+            }
+            // The lookup has failed or timed out, as opposed to being denied.
+            Err(unchecked) if unchecked.is_unfinished() => {
+                print_notice(unchecked.notice("whether the identity was an admin"));
+            }
+            // Either the identity had no access, or the user may not describe identities. Such a
+            // user is not an admin, and so can't have removed one.
+            _ => {}
+        }
+
+        let line = format!("Removed identity {}", quote(identity));
+        report_change(args.json, &line, &json!({ "identity": identity }))
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -279,3 +279,17 @@ fn the_text_for_a_new_key_lists_key_identity_and_files() {
             .ends_with(&format!("\n\n    kes identity of {KEY}\n\n"))
     );
 }
+
+#[tokio::test]
+async fn rm_checks_its_arguments_before_anything_else() {
+    let words = ["kes", "identity", "rm"].map(Into::into);
+    let cli = crate::command_line::usage::parse(&words).expect("arguments");
+    let Some(crate::command_line::Command::Identity(args)) = cli.command else {
+        panic!("not identity");
+    };
+
+    assert_eq!(
+        run(&args).await.expect_err("a usage error").to_string(),
+        "no identity specified. See 'kes identity rm --help'"
+    );
+}

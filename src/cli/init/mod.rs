@@ -31,6 +31,7 @@ use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;
 use keswick_crypto::tls::pem;
+use keswick_deployment::api_key_file::api_key_line;
 use keswick_deployment::directory::POSTPONED_MARKER;
 use keswick_deployment::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
@@ -52,7 +53,6 @@ use self::from_directory::{Prepared, await_restore};
 use self::snapshot::ChosenSnapshot;
 use super::args::positional::Arguments;
 use super::failure::Failure;
-use super::identity::api_key_line;
 use super::terminal::output::{Output, print_warnings, with_warnings};
 use crate::failure::IdentityError;
 

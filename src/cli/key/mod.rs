@@ -28,7 +28,7 @@ use super::args::DescribeArgs;
 use super::args::positional::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
-use super::ls;
+use super::listing;
 use super::terminal::output::Output;
 use super::terminal::time;
 
@@ -125,17 +125,17 @@ fn versions_text(versions: &[KeyVersionDescription]) -> String {
 }
 
 async fn list(args: &KeyListArgs) -> Result<(), Failure> {
-    let pattern = ls::pattern("kes key ls", &args.list.rest)?.unwrap_or("*");
+    let pattern = listing::pattern("kes key ls", &args.list.rest)?.unwrap_or("*");
     let client = connect::connect(&args.list.connection)?.client;
     if args.deleted {
         return removed_keys::list_deleted(&client, pattern, &args.list).await;
     }
 
-    let names = ls::fetch("failed to list keys: ", client.list_keys(pattern)).await?;
+    let names = listing::fetch("failed to list keys: ", client.list_keys(pattern)).await?;
     if args.long || args.unused.is_some() {
         return long_list::run(&client, names, args).await;
     }
-    ls::print("Key", names, &args.list)
+    listing::print("Key", names, &args.list)
 }
 
 #[cfg(test)]

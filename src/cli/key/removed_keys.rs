@@ -26,7 +26,7 @@ use crate::terminal::output::{Output, print_note, print_stderr, report_change};
 use crate::terminal::question::{can_ask, prompt_yes_no};
 use crate::terminal::time;
 use crate::unchecked::OrReport as _;
-use crate::{connect, ls};
+use crate::{connect, listing};
 
 /// Minimum number of digits to show when abbreviating a removed key's ID.
 const SHORT_ID_DIGITS_MIN: usize = 8;
@@ -342,7 +342,7 @@ pub(crate) async fn list_deleted(
         let mut names = deleted.into_iter().map(|key| key.name).collect::<Vec<_>>();
         // Removed keys with the same name are adjacent in the listing.
         names.dedup();
-        return ls::print(/* header */ "", names, args);
+        return listing::print(/* header */ "", names, args);
     }
 
     let time_width = time::column_width();

@@ -1,5 +1,5 @@
 //! Commands that change a cluster's policies and assignments: `kes policy create`, `assign` and
-//! `rm`, and `kes identity rm`.
+//! `rm`.
 //!
 //! A standalone server reads policies only from its configuration file, and rejects these requests.
 
@@ -17,8 +17,8 @@ use keswick_base::text::{decoding, user_input};
 use keswick_client::{Client, ClientError};
 use keswick_deployment::access::default_keys;
 use keswick_deployment::access::rights::{existing_identity, existing_policy};
+use keswick_deployment::access::{assignments, overlap};
 use keswick_deployment::unchecked::Unchecked;
-use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::message_texts::is_policy_in_use;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::{WritePolicyRequest, parse_policy_request};
@@ -26,13 +26,10 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use crate::access::admins::note_remaining_grants;
-use crate::access::overlap;
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::identity::assignments;
 use crate::terminal::output::{print_labeled_error, report_change};
 use crate::unchecked::OrReport as _;
 use crate::unchecked::print_notice;
@@ -119,9 +116,16 @@ pub(crate) async fn create(args: &NamesArgs, force: bool) -> Result<(), Failure>
              plain text; keep that 'deny' rule, or use '--force'"
         )));
     }
-    overlap::check(&client, name, old_policy.as_ref(), &policy, force)
-        .await
-        .map_err(|problem| Failure::Refused(format!("{context}{problem}")))?;
+    overlap::check(
+        &client,
+        name,
+        old_policy.as_ref(),
+        &policy,
+        force,
+        print_notice,
+    )
+    .await
+    .map_err(|problem| Failure::Refused(format!("{context}{problem}")))?;
 
     client
         .write_policy(name, &policy)
@@ -320,43 +324,6 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
     .await
 }
 
-/// Runs `kes identity rm`.
-pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
-    Arguments::new("kes identity rm", &args.rest).required("identity")?;
-    let client = connect::connect(&args.connection)?.client;
-
-    change_each(&client, &args.rest, async |identity| {
-        let identity = user_input::trim_input(identity);
-        let context = format!("failed to remove identity {}: ", quote(identity));
-        // Describe the identity while it still exists, to learn whether it is an admin. The access
-        // that an admin has granted outlasts the admin, which deserves a note.
-        let former = existing_identity(&client, identity).await;
-        client
-            .delete_identity(identity)
-            .await
-            .or_failure(&context)?;
-
-        match former {
-            Ok(Some(former)) => {
-                if let Some(name) = admin_of_policy(&former.policy) {
-                    note_remaining_grants(name);
-                }
-            }
-            // The lookup has failed or timed out, as opposed to being denied.
-            Err(unchecked) if unchecked.is_unfinished() => {
-                print_notice(unchecked.notice("whether the identity was an admin"));
-            }
-            // Either the identity had no access, or the user may not describe identities. Such a
-            // user is not an admin, and so can't have removed one.
-            _ => {}
-        }
-
-        let line = format!("Removed identity {}", quote(identity));
-        report_change(args.json, &line, &json!({ "identity": identity }))
-    })
-    .await
-}
-
 /// Parses a policy file strictly, because the server would silently ignore the parts that it
 /// doesn't recognize.
 fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
@@ -427,7 +394,6 @@ impl<'de> Visitor<'de> for Members {
 mod tests {
     use super::*;
     use crate::command_line::Command;
-    use crate::identity::args::IdentityCommand;
     use crate::policy::args::PolicyCommand;
 
     async fn usage_error_text(line: &str) -> String {
@@ -438,10 +404,6 @@ mod tests {
                 PolicyCommand::Create(args) => create(&args.names, args.force).await,
                 PolicyCommand::Assign(args) => assign(&args.names, args.force).await,
                 PolicyCommand::Rm(args) => remove(&args.names, /* only_unused */ false).await,
-                _ => panic!("{line}"),
-            },
-            Ok(Some(Command::Identity(args))) => match args.command {
-                Some(IdentityCommand::Rm(args)) => remove_identity(&args).await,
                 _ => panic!("{line}"),
             },
             _ => panic!("{line}"),
@@ -458,7 +420,6 @@ mod tests {
             ("policy assign", "no policy name specified"),
             ("policy assign p", "no identity specified"),
             ("policy rm -e x", "no policy name specified"),
-            ("identity rm", "no identity specified"),
         ] {
             let path: Vec<&str> = command.split(' ').take(2).collect();
             let expected = format!("{message}. See 'kes {} --help'", path.join(" "));

@@ -1,12 +1,13 @@
 //! `kes policy`: shows and manages the policies that define what clients may do.
 
 pub(crate) mod args;
-pub(crate) mod change;
+mod change;
 
 use std::io::{self, IsTerminal as _};
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
+use keswick_deployment::access::assignments;
 use keswick_wire::policy::{Patterns, PolicyDescription};
 use serde::Serialize;
 
@@ -15,8 +16,7 @@ use self::args::{PolicyCommand, PolicyShowArgs};
 use super::args::ListArgs;
 use super::connect;
 use super::failure::{Failure, NO_PREFIX, OrFailure};
-use super::identity::assignments;
-use super::ls;
+use super::listing;
 use super::terminal::output::{Output, Style, print_note};
 use super::terminal::time;
 use super::unchecked::OrReport as _;
@@ -138,10 +138,10 @@ async fn identities_if_quick(client: &Client, policy: &str) -> Option<Vec<String
 /// Runs `kes policy ls`. The header and the error message deliberately say "keys" rather than
 /// "policies", as in MinIO KES.
 async fn list(args: &ListArgs) -> Result<(), Failure> {
-    let pattern = ls::pattern("kes policy ls", &args.rest)?.unwrap_or("*");
+    let pattern = listing::pattern("kes policy ls", &args.rest)?.unwrap_or("*");
     let client = connect::connect(&args.connection)?.client;
-    let names = ls::fetch("failed to list keys: ", client.list_policies(pattern)).await?;
-    ls::print("Key", names, args)
+    let names = listing::fetch("failed to list keys: ", client.list_policies(pattern)).await?;
+    listing::print("Key", names, args)
 }
 
 /// JSON output of `kes policy show`.

@@ -4,9 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Name of a sidecar's configuration file in the directory of its application.
-pub(crate) const SIDECAR_CONFIG: &str = "sidecar.yml";
-
 /// Forward the requests of an application on this host to a node that responds
 #[derive(Args)]
 #[command(

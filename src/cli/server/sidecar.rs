@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use keswick_base::os::files;
+use keswick_deployment::grant::sidecar::SIDECAR_CONFIG;
 
-use super::args::{SIDECAR_CONFIG, ServerArgs, SidecarArgs};
+use super::args::{ServerArgs, SidecarArgs};
 use crate::args::positional::Arguments;
 use crate::failure::Failure;
 

@@ -7,11 +7,11 @@
 use keswick_client::ClientError;
 use keswick_deployment::access::default_keys;
 use keswick_deployment::access::preset::default_key_rule;
+use keswick_deployment::grant::credentials::{ClientSettings, Written};
 use keswick_deployment::unchecked::Unchecked;
 
 use super::plan::Plan;
 use super::{Grant, indented};
-use crate::access::credentials::{ClientSettings, Written};
 use crate::access::key_protection;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
@@ -177,12 +177,12 @@ impl Grant<'_> {
             default_key,
             auto_encrypts,
         };
-        let written = credentials.write(self.name, client, &plan.servers, self.args);
+        let written = credentials.write(self.name, client, &plan.servers);
 
         if written.is_err() && credentials.is_new && !self.directory.join("apikey").exists() {
             // Ignore the error: the API key is lost, so the assignment gives no client access.
             let _ = self.client.delete_identity(self.identity).await;
         }
-        written
+        Ok(written?)
     }
 }

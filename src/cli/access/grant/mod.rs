@@ -6,23 +6,27 @@
 mod execution;
 mod plan;
 mod report;
-mod wanted;
 
 use std::path::Path;
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
+use keswick_deployment::access::admins::identity_of;
 use keswick_deployment::access::preset::{self, Preset};
 use keswick_deployment::access::secrets;
+use keswick_deployment::grant::FileOptions;
+use keswick_deployment::grant::credentials::Credentials;
+use keswick_deployment::grant::trust::Servers;
 
 use super::args::GrantArgs;
-use super::credentials::Credentials;
 use super::{admins, application, usual_directory};
 use crate::args::positional::Arguments;
+use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory::connect_to_all;
 use crate::terminal::output::print_labeled_error;
+use crate::unchecked::print_notice;
 
 const COMMAND: &str = "kes access grant";
 
@@ -50,7 +54,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let kv = secrets::patterns(&args.kv).map_err(usage)?;
 
     let directory = &args.out.clone().unwrap_or_else(|| usual_directory(name));
-    let credentials = Credentials::read_or_generate(directory, args)?;
+    let credentials = Credentials::read_or_generate(directory, file_options(args))?;
     let has_rights_flags = !keys.is_empty() || !kv.is_empty() || args.preset.is_some();
     let has_client_flags = has_rights_flags || args.default_key.is_some();
     // Without any of these flags, the command can only update existing files, and there are none.
@@ -63,9 +67,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
 
     let client = &connect_to_all(&args.connection).await?.client;
     let context = format!("failed to give {} access: ", quote(name));
-    let admin_identity = admins::identity_of(client, name)
-        .await
-        .or_failure(&context)?;
+    let admin_identity = identity_of(client, name).await.or_failure(&context)?;
     // A named admin has no policy, and therefore needs none of the steps below.
     if admin_identity.is_some() || args.preset == Some(Preset::Admin) {
         let admin_identity = admin_identity.as_deref();
@@ -97,6 +99,35 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let plan = grant.plan(credentials).await?;
     let outcome = grant.execute(&plan).await?;
     grant.report(&plan, outcome).await
+}
+
+fn file_options(args: &GrantArgs) -> FileOptions {
+    FileOptions {
+        sidecar: args.sidecar,
+        sidecar_port: args.sidecar_port,
+        no_sidecar: args.no_sidecar,
+        is_default_key_given: args.default_key.is_some(),
+        service_dir: args.service_dir.clone(),
+        endpoints: args.endpoints.clone(),
+        notify: print_notice,
+    }
+}
+
+/// Returns the servers for the application whose files are in `directory`.
+pub(super) async fn find_servers(
+    client: &Client,
+    args: &GrantArgs,
+    directory: &Path,
+) -> Result<Servers, Failure> {
+    let has_server_flag = args.connection.server.is_some();
+    Ok(Servers::find(
+        client,
+        connect::ca_file(),
+        has_server_flag,
+        directory,
+        print_notice,
+    )
+    .await?)
 }
 
 /// Warns of `keys` that name a file but no key. A shell turns an unquoted `app*` into `app-access`.

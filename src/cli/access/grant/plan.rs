@@ -16,23 +16,24 @@ use std::collections::BTreeSet;
 use keswick_base::text::quoting::quote;
 use keswick_client::ClientError;
 use keswick_deployment::access::default_keys;
+use keswick_deployment::access::overlap;
 use keswick_deployment::access::preset::{
     SIDECAR_RULE, creation_rule, default_key_rule, recorded_default_key,
 };
+use keswick_deployment::grant::client_kind::ClientKind;
+use keswick_deployment::grant::credentials::Credentials;
+use keswick_deployment::grant::trust::Servers;
+use keswick_deployment::grant::variable_files::VariableFiles;
+use keswick_deployment::grant::wanted::Wanted;
 use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 
-use super::wanted::Wanted;
-use super::{Grant, indented, usage, usual_directory};
-use crate::access::client_kind::ClientKind;
-use crate::access::credentials::Credentials;
+use super::{Grant, find_servers, indented, usage, usual_directory};
 use crate::access::key_protection;
-use crate::access::overlap;
-use crate::access::trust::Servers;
-use crate::access::variable_files::VariableFiles;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
+use crate::unchecked::print_notice;
 
 /// What the application gets, and how that differs from what it has.
 pub(super) struct Plan {
@@ -73,7 +74,7 @@ impl Grant<'_> {
     /// Compares the flags with the server, and with the existing or generated `credentials`, which
     /// it completes with inherited settings. Warns of what the application would lose.
     pub(super) async fn plan(&self, mut credentials: Credentials) -> Result<Plan, Failure> {
-        let servers = Servers::find(self.client, self.args, self.directory).await?;
+        let servers = find_servers(self.client, self.args, self.directory).await?;
         let policy = match self.client.get_policy(self.name).await {
             Err(error) if error.is_api(404, POLICY_NOT_FOUND) => None,
             policy => Some(policy.or_failure(&self.context)?),
@@ -90,7 +91,9 @@ impl Grant<'_> {
         // Print these warnings before `rule_changes` refuses the grant, so that the user reads them
         // before repeating the command with '--force'.
         if let Some(policy) = &policy {
-            wanted.warn_of_withdrawn_keys(self.client, policy).await;
+            wanted
+                .warn_of_withdrawn_keys(self.client, policy, print_notice)
+                .await;
         }
         if !wanted.may_be_minio() {
             key_protection::warn_of_dropped(policy.as_ref(), &credentials.variables);
@@ -122,6 +125,7 @@ impl Grant<'_> {
             policy.as_ref(),
             &wanted.rules,
             self.args.force,
+            print_notice,
         )
         .await
         .map_err(|problem| self.refused(&problem))?;
@@ -208,7 +212,7 @@ impl Grant<'_> {
         // cluster. Inherit only in the first case, in which that directory names our servers.
         let is_of_this_cluster = has_policy || servers.match_credentials_in(&first_directory);
         if is_of_this_cluster {
-            credentials.inherit_from(&first_directory, self.args)?;
+            credentials.inherit_from(&first_directory)?;
         }
         Ok(())
     }
@@ -242,7 +246,7 @@ impl Grant<'_> {
         // Clients other than MinIO may use the sidecar's Vault transit API, which must have the
         // same mount paths as the nodes.
         if wanted.kind != ClientKind::Minio {
-            sidecar.add_mounts_of(self.client).await;
+            sidecar.add_mounts_of(self.client, print_notice).await;
         }
         Ok(())
     }

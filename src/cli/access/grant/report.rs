@@ -1,32 +1,24 @@
-//! Prints the result of a grant, and warns of rights that won't serve the application.
+//! Prints the result of a grant.
 //!
 //! The *default key* is the key with which MinIO encrypts its own settings. A *login role* is an
 //! entry of the setting `transit.login`, which gives a policy to the clients that log in with it. A
 //! policy is *custom* if its rules are not those of a `--preset`. The *former files* are those with
 //! the settings that an earlier grant has written for the application.
 
-use keswick_access::authz::policy::Policy;
 use keswick_base::os::system;
-use keswick_base::text::quoting::{Shell, quote};
-use keswick_client::Client;
-use keswick_crypto::signing::SigningKeyType;
-use keswick_deployment::access::default_keys;
-use keswick_deployment::access::preset::{Preset, RUSTFS_PROBE_KEY};
+use keswick_base::text::quoting::{Shell, quote, shell_word};
 use keswick_deployment::environment_file::DEFAULT_KEY;
-use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
-use keswick_wire::routes;
 use serde_json::json;
 
 use super::execution::Outcome;
 use super::plan::Plan;
-use super::wanted::Wanted;
 use super::{Grant, indented, usual_directory};
-use crate::access::{login_roles_of, sidecar};
+use crate::access::login_roles_of;
 use crate::connect::dev_trust;
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
-use crate::unchecked::OrReport as _;
+use crate::unchecked::print_notice;
 use crate::unconfirmed;
 
 impl Grant<'_> {
@@ -39,7 +31,10 @@ impl Grant<'_> {
         } else {
             Ok(())
         };
-        self.warn_of_keys(&plan.wanted).await;
+        let shell_key = std::env::var(DEFAULT_KEY).unwrap_or_default();
+        plan.wanted
+            .warn_of_keys(self.client, &shell_key, print_notice)
+            .await;
         self.warn_of_guesses(plan);
         let roles = self.report_login_roles(plan).await;
 
@@ -66,7 +61,7 @@ impl Grant<'_> {
 
             if plan.credentials.sidecar.is_some() {
                 let is_further_identity = plan.credentials.is_new && !is_new_application;
-                output.print(&sidecar::next_steps(&directory, is_further_identity))?;
+                output.print(&sidecar_steps(&directory, is_further_identity))?;
             }
         } else {
             // The server has no cluster, so the user must add the policy to its configuration file.
@@ -78,15 +73,6 @@ impl Grant<'_> {
             None if outcome.is_granted => confirmation,
             None => Err(no_access(&directory)),
         }
-    }
-
-    /// Warns of keys that the application needs, but that are denied, overridden in the
-    /// shell, or of the wrong type.
-    async fn warn_of_keys(&self, wanted: &Wanted) {
-        wanted.warn_if_default_key_is_denied();
-        wanted.warn_if_default_key_is_overridden();
-        wanted.warn_if_probe_key_is_denied();
-        wanted.warn_of_wrong_purposes(self.client).await;
     }
 
     /// Warns if the application has a policy already, but the command has found none of its files.
@@ -237,125 +223,17 @@ fn no_access(directory: &str) -> Failure {
     ))
 }
 
-impl Wanted {
-    /// Warns if the new rules forbid an object store to decrypt with an existing key that its
-    /// `current` policy allows.
-    pub(super) async fn warn_of_withdrawn_keys(&self, client: &Client, current: &PolicyResponse) {
-        if !self.may_be_minio() || current.allow.0.is_subset(&self.rules.allow.0) {
-            return;
-        }
-
-        let current = Policy::new(current.allow.0.clone(), current.deny.0.clone());
-        let is_withdrawn = |name: &&String| {
-            let path = [routes::KEY_DECRYPT, name].concat();
-            current.allows(&path) && !self.allows(&path)
-        };
-
-        let names = client
-            .list_keys("*")
-            .await
-            .or_report("whether MinIO loses existing keys");
-        if let Some(name) = names.iter().flatten().find(is_withdrawn) {
-            let warning = format!(
-                "with these rules, MinIO cannot read the objects of existing keys such as \
-                 '{name}'. If one was ever its default key, MinIO also loses its settings, and may \
-                 store plain text; keep such keys in '--keys'"
-            );
-            print_labeled_error("WARNING:", &warning);
-        }
+/// Returns what the user has to do with `directory`. `is_further_identity` says whether the
+/// application may already run with another identity.
+fn sidecar_steps(directory: &str, is_further_identity: bool) -> String {
+    let mut text = format!(
+        "\nRun the sidecar on each of the application's hosts:\n\n    kes sidecar {}\n",
+        shell_word(directory)
+    );
+    if is_further_identity {
+        text += "\nIf this API key replaces another one, restart sidecar and application\n\
+                 together. For MinIO, install the files on all hosts, and then\n\
+                 restart all at once. In Kubernetes, give the Secrets new names.\n";
     }
-
-    fn warn_if_default_key_is_denied(&self) {
-        if let Some(key) = &self.default_key
-            && !self.allows_key(key)
-        {
-            print_labeled_error(
-                "WARNING:",
-                &format!(
-                    "the policy does not allow MinIO's default key '{key}'. If MinIO has ever run \
-                     with that key, {}, and restart MinIO, whose settings need it. Only a new \
-                     MinIO can have another '--default-key'",
-                    self.advice_for_denied_key()
-                ),
-            );
-        }
-    }
-
-    /// Warns if RustFS may not create the key with which it checks the health of its key server.
-    fn warn_if_probe_key_is_denied(&self) {
-        let create = [routes::KEY_CREATE, RUSTFS_PROBE_KEY].concat();
-        if self.preset == Preset::RustFs && !self.allows(&create) {
-            let warning = format!(
-                "the health check of RustFS needs '{RUSTFS_PROBE_KEY}'; add it to '--keys'"
-            );
-            print_labeled_error("WARNING:", &warning);
-        }
-    }
-
-    /// Warns if the user's shell sets MinIO's default key to another key than the wanted one.
-    /// Loading the file `env` keeps the shell's value, whereas `service.env` has the wanted key.
-    fn warn_if_default_key_is_overridden(&self) {
-        let shell_key = std::env::var(DEFAULT_KEY).unwrap_or_default();
-        if let Some(key) = &self.default_key
-            && !shell_key.is_empty()
-            && *key != shell_key
-        {
-            let warning = format!(
-                "this shell has {DEFAULT_KEY}={shell_key}, but 'service.env' and the policy use \
-                 '{key}'. If MinIO runs with '{shell_key}', repeat this command with \
-                 '--default-key {shell_key}'"
-            );
-            print_labeled_error("WARNING:", &warning);
-        }
-    }
-
-    /// Warns if the rules allow encrypting with a signing key, or signing with an encryption key.
-    /// Skips patterns and missing keys.
-    async fn warn_of_wrong_purposes(&self, client: &Client) {
-        for name in self.keys_named_for(routes::KEY_GENERATE) {
-            if purpose_of(client, name).await == Some(KeyPurpose::Signing) {
-                let name = quote(name);
-                let warning = format!("{name} is a signing key, which needs '--preset sign'");
-                print_labeled_error("WARNING:", &warning);
-            }
-        }
-
-        for name in self.keys_named_for(routes::KEY_SIGN) {
-            if purpose_of(client, name).await == Some(KeyPurpose::Encryption) {
-                let warning = format!("{} is an encryption key, which cannot sign", quote(name));
-                print_labeled_error("WARNING:", &warning);
-            }
-        }
-    }
-
-    /// Returns the keys for which a rule without a wildcard allows `route`.
-    fn keys_named_for(&self, route: &str) -> Vec<&str> {
-        self.rules
-            .allow
-            .0
-            .iter()
-            .filter_map(|rule| rule.strip_prefix(route))
-            .filter(|name| !name.contains('*'))
-            .collect()
-    }
-}
-
-#[derive(PartialEq)]
-enum KeyPurpose {
-    Encryption,
-    Signing,
-}
-
-/// Looks up what the key `name` is for. Returns `None` if the key doesn't exist, or after reporting
-/// a failed lookup.
-async fn purpose_of(client: &Client, name: &str) -> Option<KeyPurpose> {
-    let key = default_keys::existing_key(client, name)
-        .await
-        .or_report(&format!("the type of the key {}", quote(name)))
-        .flatten()?;
-    if SigningKeyType::parse(&key.algorithm).is_some() {
-        Some(KeyPurpose::Signing)
-    } else {
-        Some(KeyPurpose::Encryption)
-    }
+    text
 }

@@ -6,7 +6,7 @@
 //! directory *inherits* the settings of the first one, but none of its credentials.
 //!
 //! Functions that write files return their *changes*: one sentence for each, for the report of
-//! `kes access grant`. [`warn_and_push`] also prints a change as a warning.
+//! `kes access grant`.
 //!
 //! The variables are in `env` for a shell, and in `service.env` for a service. The *default key* is
 //! the key with which MinIO encrypts its own settings.
@@ -19,60 +19,59 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::{Shell, shell_word};
 use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
-use keswick_deployment::api_key_file::read_api_key;
-use keswick_deployment::directory::certificates::LONG_LIFETIME;
-use keswick_deployment::environment_file::{
-    EnvironmentFile, SERVER_CERTIFICATES, VariableSet, absolute_directory,
-};
-use keswick_deployment::written_environment::WrittenEnvironment;
 
-use super::args::GrantArgs;
+use super::FileOptions;
 use super::client_kind::ClientKind;
-use super::sidecar::{self, Sidecar};
+use super::sidecar::{self, SIDECAR_CONFIG, Sidecar};
 use super::trust::Servers;
 use super::variable_files::{
     DIRECTORY_VARIABLE, ENDPOINTS_VARIABLE, SERVICE_FILE, SHELL_FILE, Settings, VariableFiles,
-    warn_and_push,
 };
-use crate::failure::Failure;
-use crate::failure::IdentityError;
-use crate::identity::{api_key_line, key_pair};
-use crate::server::args::SIDECAR_CONFIG;
-use crate::terminal::output::{print_labeled_error, print_note};
+use crate::DeploymentError;
+use crate::api_key_file::{api_key_line, client_key_pair, read_api_key};
+use crate::directory::certificates::LONG_LIFETIME;
+use crate::environment_file::{
+    EnvironmentFile, SERVER_CERTIFICATES, VariableSet, absolute_directory,
+};
+use crate::unchecked::Notice;
+use crate::written_environment::WrittenEnvironment;
 
-pub(super) const API_KEY_FILE: &str = "apikey";
+/// Name of the file with the API key.
+pub const API_KEY_FILE: &str = "apikey";
 
 /// End of a warning about changed trusted certificates, which says where they come from.
 const TRUST_ORIGIN: &str = "they are those of KES_CA_FILE, or else those of the system";
 
 /// The result of writing the files of an identity.
-pub(super) struct Written {
+pub struct Written {
     /// How the files differ from the former or inherited ones.
-    pub(super) changes: Vec<String>,
+    pub changes: Vec<String>,
     /// Commands that load the credentials into the user's shell.
-    pub(super) load_commands: Vec<String>,
+    pub load_commands: Vec<String>,
 }
 
 /// What the variables of a client depend on.
 #[derive(Clone, Copy)]
-pub(super) struct ClientSettings<'a> {
-    pub(super) kind: ClientKind,
+pub struct ClientSettings<'a> {
+    /// The kind of client.
+    pub kind: ClientKind,
     /// Set only for a client that may be MinIO.
-    pub(super) default_key: Option<&'a str>,
+    pub default_key: Option<&'a str>,
     /// Whether to add the variable with which MinIO encrypts every upload.
-    pub(super) auto_encrypts: bool,
+    pub auto_encrypts: bool,
 }
 
 /// An application's API key, and the directory for its files.
-pub(super) struct Credentials {
-    pub(super) key: ApiKey,
+pub struct Credentials {
+    /// The identity's API key.
+    pub key: ApiKey,
     /// Whether the API key was generated, and is in no file yet.
-    pub(super) is_new: bool,
+    pub is_new: bool,
     /// The variables that an earlier command has written for this identity, or for the first
     /// identity of the application.
-    pub(super) variables: VariableFiles,
+    pub variables: VariableFiles,
     /// The sidecar that the application gets or keeps, if any.
-    pub(super) sidecar: Option<Sidecar>,
+    pub sidecar: Option<Sidecar>,
     /// Path of the directory on the application's hosts, from `--service-dir`. `None` if the
     /// application uses the directory where it is.
     service_directory: Option<String>,
@@ -85,20 +84,21 @@ pub(super) struct Credentials {
     directory: PathBuf,
     /// `directory` as text.
     directory_text: String,
+    options: FileOptions,
 }
 
 impl Credentials {
     /// Reads the API key in the directory `path`, or generates one if the directory is missing or
     /// empty. Writes nothing.
-    pub(super) fn read_or_generate(path: &Path, args: &GrantArgs) -> Result<Self, Failure> {
+    pub fn read_or_generate(path: &Path, options: FileOptions) -> Result<Self, DeploymentError> {
         let (directory, directory_text) = absolute_directory(path)?;
         let is_new = !files::has_entries(&directory)?;
         let key = if is_new {
-            ApiKey::generate().map_err(IdentityError::from)?
+            ApiKey::generate()?
         } else if files::exists(&directory.join(API_KEY_FILE))? {
             read_api_key(&directory.join(API_KEY_FILE))?
         } else {
-            return Err(Failure::Refused(format!(
+            return Err(DeploymentError::Refused(format!(
                 "'{}' has other files, and nothing was changed; choose another directory with \
                  '--out'",
                 path.display()
@@ -109,14 +109,15 @@ impl Credentials {
         let credentials = Self {
             key,
             is_new,
-            sidecar: Sidecar::wanted(&directory, args)?,
-            service_directory: service_directory(&directory, &variables.service, args)?,
-            endpoints: endpoints(&directory, &variables.service, args)?,
+            sidecar: Sidecar::wanted(&directory, &options)?,
+            service_directory: service_directory(&directory, &variables.service, &options)?,
+            endpoints: endpoints(&directory, &variables.service, &options)?,
             variables,
             inherited_from: None,
             files_without_aws_credentials: Vec::new(),
             directory,
             directory_text,
+            options,
         };
         credentials.check_service_paths()?;
         Ok(credentials)
@@ -129,14 +130,14 @@ impl Credentials {
     }
 
     /// Refuses to write paths of Windows for a service that is known to run on Linux.
-    fn check_service_paths(&self) -> Result<(), Failure> {
+    fn check_service_paths(&self) -> Result<(), DeploymentError> {
         // A sidecar, or a Unix path in the existing `service.env`, shows that the service is on
         // Linux.
         let ca_file = self.variables.service.ca_file();
         let is_on_linux =
             self.sidecar.is_some() || ca_file.is_some_and(|path| path.starts_with('/'));
         if is_on_linux && self.has_windows_paths() {
-            return Err(Failure::Refused(
+            return Err(DeploymentError::Refused(
                 "these files are for Linux, and would get paths of Windows; name their directory \
                  on the service's hosts with '--service-dir'"
                     .to_owned(),
@@ -147,17 +148,13 @@ impl Credentials {
 
     /// Copies the settings of the application's first identity, whose files are in
     /// `first_directory`, to this new identity. Does nothing if that directory has no settings.
-    pub(super) fn inherit_from(
-        &mut self,
-        first_directory: &Path,
-        args: &GrantArgs,
-    ) -> Result<(), Failure> {
+    pub fn inherit_from(&mut self, first_directory: &Path) -> Result<(), DeploymentError> {
         let mut variables = match VariableFiles::read_inherited(first_directory) {
             Ok(variables) if variables.client_kind().is_some() => variables,
             Ok(_) => return Ok(()),
             Err(error) => {
                 let warning = format!("the new files lack the settings of the first ones: {error}");
-                print_labeled_error("WARNING:", &warning);
+                (self.options.notify)(Notice::Warning(warning));
                 return Ok(());
             }
         };
@@ -171,9 +168,10 @@ impl Credentials {
         self.files_without_aws_credentials =
             variables.drop_aws_credentials(former_identity.as_ref());
 
-        self.sidecar = Sidecar::wanted(first_directory, args)?;
-        self.service_directory = service_directory(first_directory, &variables.service, args)?;
-        self.endpoints = endpoints(first_directory, &variables.service, args)?;
+        self.sidecar = Sidecar::wanted(first_directory, &self.options)?;
+        self.service_directory =
+            service_directory(first_directory, &variables.service, &self.options)?;
+        self.endpoints = endpoints(first_directory, &variables.service, &self.options)?;
         self.variables = variables;
         self.inherited_from = Some(first_directory.to_owned());
         self.check_service_paths()
@@ -181,13 +179,12 @@ impl Credentials {
 
     /// Creates the files of the identity that are missing, and replaces the files that describe the
     /// `servers`.
-    pub(super) fn write(
+    pub fn write(
         &self,
         application: &str,
         client: ClientSettings<'_>,
         servers: &Servers,
-        args: &GrantArgs,
-    ) -> Result<Written, Failure> {
+    ) -> Result<Written, DeploymentError> {
         let urls = if self.endpoints.is_empty() {
             &servers.urls
         } else {
@@ -203,7 +200,7 @@ impl Credentials {
             ca_file: servers.ca_file.as_deref(),
             default_key: client.default_key,
         };
-        let connection_changes = self.write_connection_files(&direct, servers, args)?;
+        let connection_changes = self.write_connection_files(&direct, servers)?;
 
         // With a sidecar, point the application's variables at the sidecar alone. If MinIO also
         // knew the servers, it would stop using the sidecar after one failed request to it.
@@ -217,14 +214,15 @@ impl Credentials {
         } else {
             direct
         };
-        let variable_changes = self.write_variables(file, client.auto_encrypts, args)?;
+        let variable_changes = self.write_variables(file, client.auto_encrypts)?;
 
         let mut changes = self.changes_to_report(connection_changes, variable_changes);
-        if args.no_sidecar && sidecar::remove(&self.directory)? {
+        if self.options.no_sidecar && sidecar::remove(&self.directory)? {
             changes.push("removed the sidecar; stop it after the application's restart".to_owned());
         }
         if self.is_new && self.has_windows_paths() {
-            print_note("for a service on Linux, repeat this command with '--service-dir'");
+            let note = "for a service on Linux, repeat this command with '--service-dir'";
+            (self.options.notify)(Notice::Note(note.to_owned()));
         }
 
         Ok(Written {
@@ -239,9 +237,8 @@ impl Credentials {
         &self,
         direct: &EnvironmentFile<'_>,
         servers: &Servers,
-        args: &GrantArgs,
-    ) -> Result<Vec<String>, Failure> {
-        let mut changes = self.server_changes(direct.servers, args);
+    ) -> Result<Vec<String>, DeploymentError> {
+        let mut changes = self.server_changes(direct.servers);
         let has_created_files = self.create_identity_files()?;
         // A missing `env` is reported here too, although `write_variables` creates it.
         let lacks_shell_file = self.variables.shell.is_empty();
@@ -276,7 +273,7 @@ impl Credentials {
 
         for name in &self.files_without_aws_credentials {
             let api_key = self.directory.join(API_KEY_FILE);
-            warn_and_push(
+            self.options.warn_and_push(
                 &mut changes,
                 &format!("dropped from {name}: the AWS credentials of the former identity"),
                 &format!(
@@ -301,7 +298,10 @@ impl Credentials {
 
     /// Replaces the file of the trusted `certificates`. Returns the change, or `None` if the file
     /// had this content already.
-    fn write_server_certificates(&self, certificates: &str) -> Result<Option<String>, Failure> {
+    fn write_server_certificates(
+        &self,
+        certificates: &str,
+    ) -> Result<Option<String>, DeploymentError> {
         let path = self.directory.join(SERVER_CERTIFICATES);
         let is_unchanged =
             files::read(&path).is_ok_and(|old| old.expose() == certificates.as_bytes());
@@ -311,8 +311,8 @@ impl Credentials {
 
     /// Creates the directory and the missing files of the identity. Returns whether any was
     /// missing.
-    fn create_identity_files(&self) -> Result<bool, Failure> {
-        let (private_key, certificate) = key_pair::for_client(&self.key, LONG_LIFETIME)?;
+    fn create_identity_files(&self) -> Result<bool, DeploymentError> {
+        let (private_key, certificate) = client_key_pair(&self.key, LONG_LIFETIME)?;
         let mut missing = Vec::new();
         if self.is_new {
             missing.extend(files::missing_git_ignore(&self.directory));
@@ -340,7 +340,7 @@ impl Credentials {
 
     /// Returns the servers that the application or its sidecar has used so far, or `None` if they
     /// are unknown.
-    fn former_servers(&self, args: &GrantArgs) -> Option<Vec<String>> {
+    fn former_servers(&self) -> Option<Vec<String>> {
         if let Some(servers) = self.sidecar.as_ref().and_then(Sidecar::old_servers) {
             return Some(servers);
         }
@@ -348,7 +348,7 @@ impl Credentials {
         // With `--no-sidecar`, `env` may name the sidecar that is being removed instead of the
         // servers.
         let shell_file = &self.variables.shell;
-        if shell_file.is_empty() || args.no_sidecar {
+        if shell_file.is_empty() || self.options.no_sidecar {
             return None;
         }
         let (generated, _appended) = shell_file.split();
@@ -356,8 +356,8 @@ impl Credentials {
     }
 
     /// Describes how `servers` differ from the former ones. Warns of each dropped server.
-    fn server_changes(&self, servers: &[String], args: &GrantArgs) -> Vec<String> {
-        let Some(old_servers) = self.former_servers(args) else {
+    fn server_changes(&self, servers: &[String]) -> Vec<String> {
+        let Some(old_servers) = self.former_servers() else {
             return Vec::new();
         };
 
@@ -375,7 +375,7 @@ impl Credentials {
             .iter()
             .filter(|server| !servers.contains(server))
         {
-            warn_and_push(
+            self.options.warn_and_push(
                 &mut changes,
                 &format!("dropped the server {server}"),
                 &format!("to keep it, repeat the command with all servers in {source}"),
@@ -390,17 +390,18 @@ impl Credentials {
         &self,
         sidecar: &Sidecar,
         direct: &EnvironmentFile<'_>,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, DeploymentError> {
         let mut changes = Vec::new();
         if sidecar.has_other_ca_file(direct.ca_file) {
-            warn_and_push(
+            self.options.warn_and_push(
                 &mut changes,
                 "changed which certificates the sidecar trusts",
                 TRUST_ORIGIN,
             );
         }
 
-        let has_new_certificate = sidecar::create_certificate(&self.directory)?;
+        let has_new_certificate =
+            sidecar::create_certificate(&self.directory, self.options.notify)?;
         if has_new_certificate {
             changes.push(format!(
                 "created {}; restart sidecar and application together",
@@ -411,7 +412,7 @@ impl Credentials {
         let config = sidecar.config(&self.key.identity(), direct);
         let lost_settings = sidecar.lost_settings(&config);
         if !lost_settings.is_empty() {
-            warn_and_push(
+            self.options.warn_and_push(
                 &mut changes,
                 &format!("reset in {SIDECAR_CONFIG}: {}", lost_settings.join(", ")),
                 "a grant keeps only the port, the address 0.0.0.0, and what you append",
@@ -435,18 +436,17 @@ impl Credentials {
         &self,
         file: EnvironmentFile<'_>,
         auto_encrypts: bool,
-        args: &GrantArgs,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, DeploymentError> {
         let old = &self.variables;
         let new = old.updated(&Settings {
             file,
             api_key: &self.key,
             auto_encrypts,
-            is_default_key_given: args.default_key.is_some(),
+            is_default_key_given: self.options.is_default_key_given,
             service_directory: self.service_directory.as_deref(),
             endpoints: &self.endpoints,
         });
-        warn_of_overrides(&new.shell, &file);
+        warn_of_overrides(&new.shell, &file, self.options.notify);
         new.write(&self.directory)?;
 
         // There were no former files with which the new ones could be compared.
@@ -454,15 +454,15 @@ impl Credentials {
             return Ok(Vec::new());
         }
         Ok([
-            trust_and_kind_changes(old, &new),
-            old.compare_and_warn(&new),
+            trust_and_kind_changes(old, &new, &self.options),
+            old.compare_and_warn(&new, &self.options),
         ]
         .concat())
     }
 }
 
 /// Parses the value of `--service-dir`.
-pub(super) fn parse_service_directory(text: &str) -> Result<String, &'static str> {
+pub fn parse_service_directory(text: &str) -> Result<String, &'static str> {
     // `shell_word` changes a text only if it has characters that need quotes.
     if text.starts_with('/') && shell_word(text) == text {
         Ok(text.to_owned())
@@ -471,32 +471,32 @@ pub(super) fn parse_service_directory(text: &str) -> Result<String, &'static str
     }
 }
 
-/// Returns the value of `--service-dir` in `args`, or else in the `service` file of `directory`.
+/// Returns the value of `--service-dir` in `options`, or else in the `service` file of `directory`.
 fn service_directory(
     directory: &Path,
     service: &WrittenEnvironment,
-    args: &GrantArgs,
-) -> Result<Option<String>, Failure> {
-    match (&args.service_dir, service.value(DIRECTORY_VARIABLE)) {
+    options: &FileOptions,
+) -> Result<Option<String>, DeploymentError> {
+    match (&options.service_dir, service.value(DIRECTORY_VARIABLE)) {
         (Some(given), _) => Ok(Some(given.clone())),
         (None, None | Some("")) => Ok(None),
         (None, Some(path)) if path.starts_with('/') => Ok(Some(path.to_owned())),
-        (None, Some(_)) => Err(Failure::Refused(format!(
+        (None, Some(_)) => Err(DeploymentError::Refused(format!(
             "'{}': {DIRECTORY_VARIABLE} is no absolute path; use '--service-dir'",
             directory.join(SERVICE_FILE).display()
         ))),
     }
 }
 
-/// Returns the URLs of `--endpoints` in `args`, or else in the `service` file of `directory`. The
-/// list is empty if neither has any.
+/// Returns the URLs of `--endpoints` in `options`, or else in the `service` file of `directory`.
+/// The list is empty if neither has any.
 fn endpoints(
     directory: &Path,
     service: &WrittenEnvironment,
-    args: &GrantArgs,
-) -> Result<Vec<String>, Failure> {
+    options: &FileOptions,
+) -> Result<Vec<String>, DeploymentError> {
     let path = directory.join(SERVICE_FILE);
-    let (list, source) = match (&args.endpoints[..], service.value(ENDPOINTS_VARIABLE)) {
+    let (list, source) = match (&options.endpoints[..], service.value(ENDPOINTS_VARIABLE)) {
         ([], Some(kept)) => (
             kept.to_owned(),
             format!("{ENDPOINTS_VARIABLE} in '{}'", path.display()),
@@ -504,8 +504,11 @@ fn endpoints(
         (given, _) => (given.join(","), "'--endpoints'".to_owned()),
     };
 
-    let invalid =
-        |problem: &str| Failure::usage("kes access grant", format!("{source}: {problem}"));
+    let invalid = |problem: &str| {
+        DeploymentError::Refused(format!(
+            "{source}: {problem}. See 'kes access grant --help'"
+        ))
+    };
     if list.contains(['{', '}']) {
         return Err(invalid(
             "the shell has not expanded the braces; write out each address",
@@ -519,7 +522,7 @@ fn endpoints(
 }
 
 /// Warns if the user's lines in `shell` override the servers or the default key of `file`.
-fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
+fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>, notify: fn(Notice)) {
     let (_generated, appended) = shell.split();
     // `servers()` doesn't read Vault's variables, so an appended `VAULT_ADDR` needs its own check.
     let overrides_vault_address =
@@ -543,12 +546,16 @@ fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>) {
     } else {
         return;
     };
-    print_labeled_error("WARNING:", &warning);
+    notify(Notice::Warning(warning));
 }
 
 /// Describes changes of the trusted certificates and of the kind of client. Warns of those that can
 /// stop the application.
-fn trust_and_kind_changes(old: &VariableFiles, new: &VariableFiles) -> Vec<String> {
+fn trust_and_kind_changes(
+    old: &VariableFiles,
+    new: &VariableFiles,
+    options: &FileOptions,
+) -> Vec<String> {
     let mut changes = Vec::new();
     let old_ca_file = old.shell.ca_file();
     let new_ca_file = new.shell.ca_file();
@@ -558,7 +565,7 @@ fn trust_and_kind_changes(old: &VariableFiles, new: &VariableFiles) -> Vec<Strin
         .flatten()
         .any(|path| path.ends_with(sidecar::CERTIFICATE_FILE));
     if !old.shell.is_empty() && old_ca_file != new_ca_file && !has_sidecar {
-        warn_and_push(
+        options.warn_and_push(
             &mut changes,
             "changed which certificates 'env' trusts",
             TRUST_ORIGIN,
@@ -567,7 +574,7 @@ fn trust_and_kind_changes(old: &VariableFiles, new: &VariableFiles) -> Vec<Strin
 
     match (old.client_kind(), new.client_kind()) {
         (Some(ClientKind::Minio | ClientKind::Unknown), Some(ClientKind::Application)) => {
-            warn_and_push(
+            options.warn_and_push(
                 &mut changes,
                 "removed the variables of MinIO",
                 "a MinIO that loads these files will store new objects unencrypted",

@@ -17,31 +17,30 @@ use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
-use keswick_base::text::quoting::shell_word;
-use keswick_client::{Client, ClientConfig, Credentials, TrustedServerCertificates};
+use keswick_client::Client;
 use keswick_config::edit;
 use keswick_crypto::tls::certificate::self_signed_without_expiry;
 use keswick_crypto::tls::certificate_key::CertificateKey;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_crypto::tls::pem;
-use keswick_deployment::access::preset::SIDECAR_RULE;
-use keswick_deployment::environment_file::{EnvironmentFile, VariableSet};
 use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
 
-use super::args::GrantArgs;
-use crate::connect::Connection;
-use crate::failure::ConnectError;
-use crate::failure::Failure;
-use crate::failure::IdentityError;
-use crate::server::args::SIDECAR_CONFIG;
-use crate::terminal::output::{print_labeled_error, print_warnings};
+use super::FileOptions;
+use crate::DeploymentError;
+use crate::access::preset::SIDECAR_RULE;
+use crate::environment_file::{EnvironmentFile, VariableSet};
+use crate::unchecked::Notice;
 
-pub(super) const CERTIFICATE_FILE: &str = "sidecar.crt";
+/// Name of a sidecar's configuration file in the directory of its application.
+pub const SIDECAR_CONFIG: &str = "sidecar.yml";
+
+/// Name of the sidecar's certificate, which the application trusts.
+pub const CERTIFICATE_FILE: &str = "sidecar.crt";
 const KEY_FILE: &str = "sidecar.key";
 
 /// Advice for a [`CERTIFICATE_FILE`] that expires.
-pub(crate) const RENEW_CERTIFICATE: &str = "'kes cert renew' does not renew it: see 'Replace the \
+pub const RENEW_CERTIFICATE: &str = "'kes cert renew' does not renew it: see 'Replace the \
                                             certificate' in deploy/sidecar.md";
 
 const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7370);
@@ -53,7 +52,7 @@ const DEFAULT_MOUNT: &str = "transit";
 const LAST_LINE: &str = "# Append your own sections, such as 'telemetry', below this line.";
 
 /// The sidecar that an application has after `kes access grant`.
-pub(super) struct Sidecar {
+pub struct Sidecar {
     /// Address on which the sidecar listens. The application always connects to 127.0.0.1.
     address: SocketAddr,
     /// Text of the existing configuration. Empty for a new sidecar.
@@ -63,12 +62,15 @@ pub(super) struct Sidecar {
 }
 
 impl Sidecar {
-    /// Returns the sidecar that `args` ask for or that `directory` has, or `None` for no sidecar.
-    pub(super) fn wanted(directory: &Path, args: &GrantArgs) -> Result<Option<Self>, Failure> {
+    /// Returns the sidecar that `options` ask for or that `directory` has, if any.
+    pub(super) fn wanted(
+        directory: &Path,
+        options: &FileOptions,
+    ) -> Result<Option<Self>, DeploymentError> {
         let path = directory.join(SIDECAR_CONFIG);
         let exists = files::exists(&path)?;
-        let is_requested = args.sidecar || args.sidecar_port.is_some();
-        if args.no_sidecar || !(exists || is_requested) {
+        let is_requested = options.sidecar || options.sidecar_port.is_some();
+        if options.no_sidecar || !(exists || is_requested) {
             return Ok(None);
         }
 
@@ -79,15 +81,15 @@ impl Sidecar {
         };
         let old_address = address_in(&old_config);
         let is_damaged = old_address.is_none() && !old_config.expose().is_empty();
-        if is_damaged && args.sidecar_port.is_none() {
-            return Err(Failure::Refused(format!(
+        if is_damaged && options.sidecar_port.is_none() {
+            return Err(DeploymentError::Refused(format!(
                 "'{}' has no valid 'address'; correct the file, or use '--sidecar-port'",
                 path.display()
             )));
         }
 
         let mut address = old_address.unwrap_or(DEFAULT_ADDRESS);
-        address.set_port(args.sidecar_port.unwrap_or(address.port()));
+        address.set_port(options.sidecar_port.unwrap_or(address.port()));
 
         // Keep the mounts of the existing configuration, in addition to the default one.
         let mut mounts = BTreeSet::from([DEFAULT_MOUNT.to_owned()]);
@@ -106,14 +108,14 @@ impl Sidecar {
     }
 
     /// Adds the mounts of the nodes, because a Vault client may use any of them.
-    pub(super) async fn add_mounts_of(&mut self, client: &Client) {
+    pub async fn add_mounts_of(&mut self, client: &Client, notify: fn(Notice)) {
         match client.transit_mounts().await {
             Ok(mounts) => self.mounts.extend(mounts),
             // The nodes don't serve the transit API here, which the sidecar doesn't need.
             Err(error) if error.status() == Some(404) => {}
             Err(error) => {
                 let warning = format!("the sidecar may lack a mount of the nodes: {error}");
-                print_labeled_error("WARNING:", &warning);
+                notify(Notice::Warning(warning));
             }
         }
     }
@@ -272,30 +274,17 @@ fn servers_in(config: &SecretString) -> Option<Vec<String>> {
 }
 
 /// Returns the servers of the sidecar in `directory`, or `None` if they can't be read.
-pub(crate) fn configured_servers(directory: &Path) -> Option<Vec<String>> {
+pub fn configured_servers(directory: &Path) -> Option<Vec<String>> {
     servers_in(&files::read_text(&directory.join(SIDECAR_CONFIG)).ok()?)
 }
 
-/// Connects to the sidecar that runs in `directory`, as its application.
-pub(crate) fn connect(directory: &Path) -> Result<Connection, Failure> {
+/// Returns the host and port at which the application reaches the sidecar of `directory`.
+pub fn endpoint(directory: &Path) -> Result<String, DeploymentError> {
     let path = directory.join(SIDECAR_CONFIG);
-    let address = address_in(&files::read_text(&path)?)
-        .ok_or_else(|| Failure::Refused(format!("'{}' has no valid 'address'", path.display())))?;
-    let endpoint = format!("127.0.0.1:{}", address.port());
-
-    let client = Client::new(ClientConfig {
-        endpoints: vec![format!("https://{endpoint}")],
-        trust: TrustedServerCertificates::File(directory.join(CERTIFICATE_FILE)),
-        credentials: Credentials::Files {
-            chain: directory.join("client.crt"),
-            key: directory.join("client.key"),
-            identity: None,
-        },
-    });
-    Ok(Connection {
-        client: client.map_err(ConnectError::from)?,
-        endpoints: vec![endpoint],
-    })
+    let address = address_in(&files::read_text(&path)?).ok_or_else(|| {
+        DeploymentError::Refused(format!("'{}' has no valid 'address'", path.display()))
+    })?;
+    Ok(format!("127.0.0.1:{}", address.port()))
 }
 
 /// Adds the rule for a sidecar's health check to `rules`, unless they allow that check. Returns the
@@ -315,34 +304,24 @@ pub(super) fn allow_health_check(rules: &mut WritePolicyRequest) -> Result<(), &
     }
 }
 
-/// Returns what the user has to do with `directory`. `is_further_identity` says whether the
-/// application may already run with another identity.
-pub(super) fn next_steps(directory: &str, is_further_identity: bool) -> String {
-    let mut text = format!(
-        "\nRun the sidecar on each of the application's hosts:\n\n    kes sidecar {}\n",
-        shell_word(directory)
-    );
-    if is_further_identity {
-        text += "\nIf this API key replaces another one, restart sidecar and application\n\
-                 together. For MinIO, install the files on all hosts, and then\n\
-                 restart all at once. In Kubernetes, give the Secrets new names.\n";
-    }
-    text
-}
-
 /// Creates the sidecar's private key and certificate, and returns true. If both exist, only warns
 /// if the certificate expires soon, and returns false.
-pub(super) fn create_certificate(directory: &Path) -> Result<bool, Failure> {
+pub(super) fn create_certificate(
+    directory: &Path,
+    notify: fn(Notice),
+) -> Result<bool, DeploymentError> {
     let key_path = directory.join(KEY_FILE);
     let certificate_path = directory.join(CERTIFICATE_FILE);
     if files::exists(&key_path)? && files::exists(&certificate_path)? {
-        print_warnings(expiry_warning(&certificate_path));
+        if let Some(warning) = expiry_warning(&certificate_path) {
+            notify(Notice::Warning(warning));
+        }
         return Ok(false);
     }
 
-    let key = CertificateKey::generate().map_err(IdentityError::from)?;
+    let key = CertificateKey::generate()?;
     let certificate = self_signed_without_expiry(&key, Ipv4Addr::LOCALHOST.into());
-    let certificate = pem::encode_certificate(&certificate.map_err(IdentityError::from)?);
+    let certificate = pem::encode_certificate(&certificate?);
     let key = pem::encode_private_key(key.pkcs8().expose());
 
     let contents = [
@@ -365,7 +344,7 @@ fn expiry_warning(path: &Path) -> Option<String> {
 }
 
 /// Removes the sidecar's files from `directory`. Returns whether there were any.
-pub(super) fn remove(directory: &Path) -> Result<bool, Failure> {
+pub(super) fn remove(directory: &Path) -> Result<bool, DeploymentError> {
     let mut had_files = false;
     for name in [SIDECAR_CONFIG, KEY_FILE, CERTIFICATE_FILE] {
         let path = directory.join(name);

@@ -1,8 +1,7 @@
 //! Chooses the servers and the trusted certificates that an application gets.
 //!
-//! A *grant*, which is one run of `kes access grant`, copies both from the files of the admin who
-//! runs it. Those files may be outdated while the cluster replaces its certificate authority A with
-//! B, so the copy is corrected:
+//! A grant copies both from the files of the admin who runs it. Those files may be outdated while
+//! the cluster replaces its certificate authority A with B, so the copy is corrected:
 //!
 //! * If the application trusts A and B, but the admin only A, the application keeps B.
 //! * If the admin trusts A and B, but all servers use B, a new application gets only B.
@@ -18,24 +17,22 @@ use std::path::{Path, PathBuf};
 use keswick_base::os::files;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::directory::certificates::{
+
+use super::sidecar;
+use super::variable_files::SHELL_FILE;
+use crate::DeploymentError;
+use crate::directory::certificates::{
     Certificate, encode_certificates, is_own_authority, is_superseded, presented_chains,
     read_certificates, subject, verifies,
 };
-use keswick_deployment::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
-use keswick_deployment::environment_file::{SERVER_CERTIFICATES, absolute_directory};
-use keswick_deployment::written_environment::WrittenEnvironment;
-
-use super::args::GrantArgs;
-use super::sidecar;
-use super::variable_files::SHELL_FILE;
-use crate::connect;
-use crate::failure::Failure;
-use crate::terminal::output::print_note;
-use crate::unchecked::OrReport as _;
+use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
+use crate::environment_file::{SERVER_CERTIFICATES, absolute_directory};
+use crate::unchecked::Notice;
+use crate::unchecked::Unchecked;
+use crate::written_environment::WrittenEnvironment;
 
 /// How an application reaches and verifies the servers.
-pub(super) struct Servers {
+pub struct Servers {
     pub(super) urls: Vec<String>,
     /// Where the application finds the trusted certificates, or `None` for those of the system.
     pub(super) ca_file: Option<String>,
@@ -45,15 +42,18 @@ pub(super) struct Servers {
 
 impl Servers {
     /// Returns the servers for the application whose files are in `directory`. `client` is the
-    /// admin's connection.
-    pub(super) async fn find(
+    /// admin's connection, which trusts `admin_file`. `has_server_flag` says whether the admin has
+    /// named the servers with `--server`.
+    pub async fn find(
         client: &Client,
-        args: &GrantArgs,
+        admin_file: Option<PathBuf>,
+        has_server_flag: bool,
         directory: &Path,
-    ) -> Result<Self, Failure> {
+        notify: fn(Notice),
+    ) -> Result<Self, DeploymentError> {
         let urls = client.endpoints().to_vec();
         // Only a file is copied, not the system's certificates or a folder of certificates.
-        let Some(admin_file) = connect::ca_file() else {
+        let Some(admin_file) = admin_file else {
             return Ok(Self {
                 urls,
                 ca_file: None,
@@ -70,16 +70,17 @@ impl Servers {
         }
 
         // If the admin has named the servers with '--server', don't look for more current settings.
-        let (file, urls) = match args.connection.server {
-            None => choose_current_settings(admin_file, urls, client).await,
-            Some(_) => (admin_file, urls),
+        let (file, urls) = if has_server_flag {
+            (admin_file, urls)
+        } else {
+            choose_current_settings(admin_file, urls, client, notify).await
         };
 
         // Copy only the certificates, because the file may also have a private key.
         let admin_certificates = read_certificates(&file)?;
         // Ignore the error: a new application has no certificates yet.
         let existing = read_certificates(&directory.join(SERVER_CERTIFICATES)).unwrap_or_default();
-        let certificates = merge(admin_certificates, &existing, &urls, client).await;
+        let certificates = merge(admin_certificates, &existing, &urls, client, notify).await;
 
         Ok(Self {
             urls,
@@ -90,7 +91,7 @@ impl Servers {
 
     /// Returns whether the credentials in `directory` are for these servers, and not for another
     /// cluster.
-    pub(super) fn match_credentials_in(&self, directory: &Path) -> bool {
+    pub fn match_credentials_in(&self, directory: &Path) -> bool {
         let mut urls = WrittenEnvironment::read(&directory.join(SHELL_FILE))
             .unwrap_or_default()
             .servers();
@@ -113,6 +114,7 @@ async fn choose_current_settings(
     admin_file: PathBuf,
     admin_urls: Vec<String>,
     client: &Client,
+    notify: fn(Notice),
 ) -> (PathBuf, Vec<String>) {
     // The admin's settings come from a grant if the directory of `admin_file` has a shell file that
     // names the same servers.
@@ -124,29 +126,30 @@ async fn choose_current_settings(
         .then(|| settings_of_cluster_directory(&admin_file, &admin_urls))
         .flatten();
     if is_from_grant && cluster_settings.is_none() {
-        print_note(&format!(
+        notify(Notice::Note(format!(
             "using '{}', which does not follow changes of the authority; after one, load the \
              {ADMIN_ENVIRONMENT} of the current {DEFAULT_DIRECTORY}, and repeat this command",
             admin_file.display()
-        ));
+        )));
     }
 
     let (file, urls) = cluster_settings.unwrap_or((admin_file, admin_urls));
-    warn_of_unlisted_voters(&urls, client).await;
+    warn_of_unlisted_voters(&urls, client, notify).await;
     (file, urls)
 }
 
 /// Warns if `urls` name several servers, but not all voting members of the cluster.
-async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
+async fn warn_of_unlisted_voters(urls: &[String], client: &Client, notify: fn(Notice)) {
     if urls.len() < 2 {
         return;
     }
-    let member = match client.find_member().await {
-        Err(ClientError::NotClustered) => None,
-        member => member.or_report("whether the list of servers has all voters"),
-    };
-    let Some((_, status)) = member else {
-        return;
+    let status = match client.find_member().await {
+        Ok((_, status)) => status,
+        Err(ClientError::NotClustered) => return,
+        Err(error) => {
+            notify(Unchecked::from(error).notice("whether the list of servers has all voters"));
+            return;
+        }
     };
 
     let (listed, unlisted): (Vec<_>, Vec<_>) = status
@@ -160,10 +163,10 @@ async fn warn_of_unlisted_voters(urls: &[String], client: &Client) {
     }
 
     for voter in unlisted {
-        print_note(&format!(
+        notify(Notice::Note(format!(
             "the list of servers lacks the voter {}; your {ADMIN_ENVIRONMENT} may be outdated",
             quote(&voter.name)
-        ));
+        )));
     }
 }
 
@@ -224,6 +227,7 @@ async fn merge(
     existing: &[Certificate],
     urls: &[String],
     client: &Client,
+    notify: fn(Notice),
 ) -> Vec<Certificate> {
     let application_only = generated_authorities_not_in(existing, &admin_certificates);
     let admin_only = generated_authorities_not_in(&admin_certificates, existing);
@@ -241,7 +245,15 @@ async fn merge(
     // both lists are needed to tell whether it is retired. The admin's list comes last, because a
     // successor must follow its predecessor.
     let all_certificates = [existing, &admin_certificates].concat();
-    let mut merged = leave_out_retired(admin_certificates, admin_only, &chains, urls, client).await;
+    let mut merged = leave_out_retired(
+        admin_certificates,
+        admin_only,
+        &chains,
+        urls,
+        client,
+        notify,
+    )
+    .await;
 
     // If the application's certificates verify no server, they may belong to another cluster.
     let is_same_cluster = chains
@@ -255,11 +267,11 @@ async fn merge(
         if is_retired(&authority, &chains, &all_certificates) {
             continue;
         }
-        print_note(&format!(
+        notify(Notice::Note(format!(
             "kept the authority {}, which your own {SERVER_CERTIFICATES} lacks; your copy may \
              be outdated",
             subject(&authority)
-        ));
+        )));
         merged.push(authority);
     }
     merged
@@ -274,6 +286,7 @@ async fn leave_out_retired(
     chains: &[Vec<Certificate>],
     urls: &[String],
     client: &Client,
+    notify: fn(Notice),
 ) -> Vec<Certificate> {
     for authority in candidates {
         if !is_retired(&authority, chains, &certificates) {
@@ -285,17 +298,17 @@ async fn leave_out_retired(
         let have_all_responded =
             status.is_ok_and(|(_, status)| chains.len() >= status.members.len().max(urls.len()));
         if have_all_responded {
-            print_note(&format!(
+            notify(Notice::Note(format!(
                 "left out {}: no node uses this authority anymore",
                 subject(&authority)
-            ));
+            )));
             certificates.retain(|der| *der != authority);
         } else {
             // The authority stays in the list, and so is new to the application.
-            print_note(&format!(
+            notify(Notice::Note(format!(
                 "added the former authority {}, because not all members were reached",
                 subject(&authority)
-            ));
+            )));
         }
     }
     certificates

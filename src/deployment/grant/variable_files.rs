@@ -23,14 +23,13 @@ use keswick_base::os::files::{self, FileError, replace_or_create};
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
-use keswick_deployment::environment_file::{
-    CERT_FILE, DEFAULT_KEY, EnvironmentFile, KEY_FILE, MINIO_CERTIFICATE_FILES, Value, VariableSet,
-};
-use keswick_deployment::written_environment::{Assignment, WrittenEnvironment};
 
 use super::client_kind::ClientKind;
-use super::sidecar;
-use crate::terminal::output::print_labeled_error;
+use super::{FileOptions, sidecar};
+use crate::environment_file::{
+    CERT_FILE, DEFAULT_KEY, EnvironmentFile, KEY_FILE, MINIO_CERTIFICATE_FILES, Value, VariableSet,
+};
+use crate::written_environment::{Assignment, WrittenEnvironment};
 
 pub(super) const SHELL_FILE: &str = "env";
 pub(super) const SERVICE_FILE: &str = "service.env";
@@ -69,10 +68,11 @@ pub(super) struct Settings<'a> {
 
 /// The texts of the three files.
 #[derive(Default)]
-pub(super) struct VariableFiles {
+pub struct VariableFiles {
     pub(super) shell: WrittenEnvironment,
     pub(super) service: WrittenEnvironment,
-    pub(super) tenant: WrittenEnvironment,
+    /// Text of `tenant.env`.
+    pub tenant: WrittenEnvironment,
     /// Whether the files belong to another identity, whose credentials must not be kept.
     is_inherited: bool,
 }
@@ -151,7 +151,7 @@ impl VariableFiles {
     }
 
     /// Returns for which kind of client the files are, or `None` if there are no files.
-    pub(super) fn client_kind(&self) -> Option<ClientKind> {
+    pub fn client_kind(&self) -> Option<ClientKind> {
         // The kind decides which variables the next grant writes, and a MinIO without its variables
         // would store plain text. So any of MinIO's variables, in any file, marks the client as
         // MinIO.
@@ -181,7 +181,7 @@ impl VariableFiles {
     }
 
     /// Returns the default keys of `env` and `service.env`, which differ if one file was edited.
-    pub(super) fn default_keys(&self) -> Vec<&str> {
+    pub fn default_keys(&self) -> Vec<&str> {
         let keys = [self.shell.default_key(), self.service.default_key()];
         keys.into_iter().flatten().collect()
     }
@@ -332,9 +332,9 @@ impl VariableFiles {
         !has_credential
     }
 
-    /// Returns how the `new` files differ from these. Prints a warning if they lack a variable that
+    /// Returns how the `new` files differ from these. Warns if they lack a variable that
     /// the user has added.
-    pub(super) fn compare_and_warn(&self, new: &Self) -> Vec<String> {
+    pub(super) fn compare_and_warn(&self, new: &Self, options: &FileOptions) -> Vec<String> {
         let mut changes = Vec::new();
         changes.extend(self.service_file_change(new));
 
@@ -348,7 +348,7 @@ impl VariableFiles {
             let change = format!("dropped from {file}: {}", dropped.join(", "));
             // Warn only if a dropped variable was the user's own, and not generated.
             if dropped.iter().any(|name| !generated_names.contains(name)) {
-                warn_and_push(&mut changes, &change, advice_for_dropped_variables(file));
+                options.warn_and_push(&mut changes, &change, advice_for_dropped_variables(file));
             } else if !dropped.is_empty() {
                 changes.push(change);
             }
@@ -486,10 +486,4 @@ fn advice_for_dropped_variables(file: &str) -> &'static str {
         TENANT_FILE => "that file gets only the variables of MinIO in 'service.env'",
         _ => "if the application still needs them, append them again",
     }
-}
-
-/// Prints a warning about `change` and its `effect`, and adds `change` to `changes`.
-pub(super) fn warn_and_push(changes: &mut Vec<String>, change: &str, effect: &str) {
-    print_labeled_error("WARNING:", &format!("{change}: {effect}"));
-    changes.push(change.to_owned());
 }

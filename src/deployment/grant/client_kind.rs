@@ -1,10 +1,10 @@
 //! The kinds of clients, which read different variables.
 
-use keswick_deployment::environment_file::VariableSet;
+use crate::environment_file::VariableSet;
 
 /// The client for which `kes access grant` writes its files.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClientKind {
+pub enum ClientKind {
     /// `kes`, or an application. Behind a sidecar, it can be a client of Vault transit.
     Application,
     /// MinIO or one of its forks.
@@ -29,7 +29,7 @@ impl ClientKind {
     }
 
     /// Returns the sentence with which the report of a grant names the client.
-    pub(super) fn description(self, has_sidecar: bool) -> &'static str {
+    pub fn description(self, has_sidecar: bool) -> &'static str {
         match (self, has_sidecar) {
             (Self::Minio, _) => "The files are for MinIO.",
             (Self::Application, false) => {

@@ -6,15 +6,14 @@ use std::time::Duration;
 use keswick_access::authz::policy::Policy;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_deployment::access::policies::{Policies, SEARCH_TIMEOUT, rules_of};
-use keswick_deployment::access::preset::RUSTFS_PROBE_KEY;
 use keswick_wire::kv::SecretRight;
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
 
-use crate::terminal::output::print_labeled_error;
-use crate::unchecked::print_notice;
+use crate::access::policies::{Policies, SEARCH_TIMEOUT, rules_of};
+use crate::access::preset::RUSTFS_PROBE_KEY;
+use crate::unchecked::Notice;
 
 /// The routes that use a key. A policy that only manages keys belongs to no application.
 const KEY_USES: [&str; 6] = [
@@ -47,12 +46,13 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(120);
 ///
 /// The message of a refusal if the rules share more than the current ones, or if a failure has left
 /// that open. `force` turns both into warnings.
-pub(crate) async fn check(
+pub async fn check(
     client: &Client,
     name: &str,
     current: Option<&PolicyResponse>,
     rules: &WritePolicyRequest,
     force: bool,
+    notify: fn(Notice),
 ) -> Result<Option<Vec<String>>, String> {
     const QUESTION: &str = "whether other applications can use the same keys or secrets";
 
@@ -98,10 +98,10 @@ pub(crate) async fn check(
 
     let overlaps = overlaps_beyond(&nothing);
     if !overlaps.is_empty() {
-        print_labeled_error("WARNING:", &describe_all(&overlaps));
+        notify(Notice::Warning(describe_all(&overlaps)));
     }
     if let Some(gap) = &policies.gap {
-        print_notice(gap.notice(QUESTION));
+        notify(gap.notice(QUESTION));
         return Ok(None);
     }
     Ok(Some(

@@ -1,4 +1,4 @@
-//! `kes access ls --key` and `--kv`: shows who can use one key or secret, and for what.
+//! Finds out who can use one key or secret, and for what.
 //!
 //! All requests go to one node, because the admin, login roles and some policies come from its
 //! configuration. What the user may not read becomes a *gap*: a note that the report is incomplete.
@@ -11,18 +11,14 @@
 //! settings. A policy's rules for KV secrets are *inactive* if they are listed, but grant nothing
 //! until an admin writes the policy again.
 
-use futures_util::future::select_ok;
 use keswick_access::authz::policy::Policy;
 use keswick_api::kes_routes;
 use keswick_base::name::is_valid_key_name;
 use keswick_base::secret_path::SecretPath;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_config::DEFAULT_CLIENTS_KEY;
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
-use keswick_deployment::access::policies::{Policies, rules_of};
-use keswick_deployment::access::rights::Rights;
-use keswick_deployment::access::secrets;
-use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::audit_search::{ADMIN_POLICY, policy_of_admin};
 use keswick_wire::diagnosis::{NodeReport, Survey};
 use keswick_wire::error::KEY_NOT_FOUND;
@@ -31,13 +27,14 @@ use keswick_wire::policy::PolicyList;
 use keswick_wire::routes;
 use serde::Serialize;
 
-use crate::failure::{Failure, OrFailure as _};
-use crate::identity::assignments::{self, Assignment};
-use crate::identity::aws::DEFAULT_CLIENTS_KEY;
-use crate::terminal::output::{Output, print_note};
+use super::assignments::{self, Assignment};
+use crate::access::policies::{Policies, rules_of};
+use crate::access::rights::Rights;
+use crate::access::secrets;
+use crate::unchecked::Unchecked;
 
 /// Start of an alias of the AWS KMS API.
-const ALIAS_PREFIX: &str = "alias/";
+pub const ALIAS_PREFIX: &str = "alias/";
 
 /// The settings that decide who can use a key or secret at a node.
 const ACCESS_SETTINGS: [&str; 5] = [
@@ -51,8 +48,10 @@ const ACCESS_SETTINGS: [&str; 5] = [
 /// The key or secret that the user asks about.
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Target {
+pub enum Target {
+    /// Name of a key, or `alias/NAME`.
     Key(String),
+    /// `MOUNT/PATH` of a KV secret.
     Kv(String),
 }
 
@@ -64,39 +63,46 @@ enum KeyKind {
     Ordinary,
 }
 
-/// The result, in the form of the JSON output.
+/// Who can use a [`Target`], in the form of the JSON output of `kes access ls --key`.
 #[derive(Serialize)]
-struct Report {
+pub struct Report {
+    /// The key or secret.
     #[serde(flatten)]
-    target: Target,
+    pub target: Target,
     /// Name of the node whose configuration is shown, or else its address.
-    node: String,
-    users: Vec<User>,
+    pub node: String,
+    /// The admins, followed by the policies.
+    pub users: Vec<User>,
     /// Whether no right or response was missing.
-    complete: bool,
-    notes: Vec<String>,
+    pub complete: bool,
+    /// What the report lacks, and what else affects the access.
+    pub notes: Vec<String>,
 }
 
 /// An admin or a policy that can use the target.
 #[derive(Serialize)]
-struct User {
+pub struct User {
     /// Name of the policy, `(admin)` or `(admin:NAME)`, as in the audit log.
-    name: String,
-    admin: bool,
-    operations: Vec<&'static str>,
-    identities: Vec<String>,
-    login_roles: Vec<String>,
+    pub name: String,
+    /// Whether the user is an admin.
+    pub admin: bool,
+    /// Allowed operations, such as `decrypt`.
+    pub operations: Vec<&'static str>,
+    /// Identities that have these rights.
+    pub identities: Vec<String>,
+    /// Login roles that have the policy.
+    pub login_roles: Vec<String>,
 }
 
 /// Parses the value of `--key`.
-pub(super) fn parse_key(text: &str) -> Result<Target, &'static str> {
+pub fn parse_key(text: &str) -> Result<Target, &'static str> {
     is_valid_key_name(text.strip_prefix(ALIAS_PREFIX).unwrap_or(text))
         .then(|| Target::Key(text.to_owned()))
         .ok_or("must be the name of one key, or alias/NAME with no further '/'")
 }
 
 /// Parses the value of `--kv`.
-pub(super) fn parse_secret(text: &str) -> Result<Target, &'static str> {
+pub fn parse_secret(text: &str) -> Result<Target, &'static str> {
     let path = SecretPath::parse(text.trim_start_matches('/'));
     path.map(|path| Target::Kv(path.to_string()))
         .map_err(|_| "must be MOUNT/PATH of one secret")
@@ -140,54 +146,10 @@ fn key_routes() -> Vec<&'static str> {
     paths
 }
 
-/// Prints who can use `target`.
-pub(super) async fn run(client: &Client, target: Target, json: bool) -> Result<(), Failure> {
-    let context = "failed to list the applications: ";
-    let servers = client.servers();
-    let listings = servers
-        .iter()
-        .map(|server| Box::pin(async move { Ok((server, server.roles_and_admins("").await?)) }));
-    // Use the first server that responds.
-    let ((server, list), _) = select_ok(listings).await.or_failure(context)?;
-
-    let target = resolve_alias(server, target).await?;
-    let report = Report::new(server, target, list)
-        .await
-        .or_failure(context)?;
-
-    let output = Output::detect();
-    if json {
-        return output.print_json(&report, true);
-    }
-    output.print(&report.table(&output))?;
-    for note in &report.notes {
-        print_note(note);
-    }
-    Ok(())
-}
-
-/// Replaces an alias with its key. Policies see only the name of the key.
-async fn resolve_alias(server: &Client, target: Target) -> Result<Target, Failure> {
-    let Target::Key(name) = &target else {
-        return Ok(target);
-    };
-    let Some(alias) = name.strip_prefix(ALIAS_PREFIX) else {
-        return Ok(target);
-    };
-
-    let context = format!("failed to resolve {}: ", quote(name));
-    server
-        .resolve_alias(alias)
-        .await
-        .or_failure(&context)?
-        .map(Target::Key)
-        .ok_or_else(|| Failure::Refused(format!("{context}it refers to no key")))
-}
-
 impl Report {
     /// Builds the report from what `server` reveals to the user. `list` has the server's policy
     /// names, login roles and named admins.
-    async fn new(
+    pub async fn new(
         server: &Client,
         target: Target,
         mut list: PolicyList,
@@ -443,35 +405,6 @@ impl Report {
                 .push(format!("{statement}: {}", names.join(", ")));
         }
     }
-
-    /// Formats one row for each identity and login role.
-    fn table(&self, output: &Output) -> String {
-        let rows = self.users.iter().flat_map(|user| {
-            let operations = if user.admin {
-                "all".to_owned()
-            } else {
-                user.operations.join(",")
-            };
-            let mut clients = [&user.identities[..], &user.login_roles].concat();
-            // A policy without clients still gets a row.
-            if clients.is_empty() {
-                clients.push(String::new());
-            }
-            clients
-                .into_iter()
-                .map(move |client| [user.name.clone(), client, operations.clone()])
-        });
-
-        let target = match &self.target {
-            Target::Key(name) => format!("key {}", quote(name)),
-            Target::Kv(path) => format!("secret {}", quote(path)),
-        };
-        format!(
-            "Access to the {target}, with the configuration of {}:\n\n{}",
-            quote(&self.node),
-            output.table(["Application", "Client", "Operations"], rows)
-        )
-    }
 }
 
 async fn survey(server: &Client, rights: &Rights) -> Result<Survey, Unchecked> {
@@ -487,7 +420,7 @@ async fn assignments(server: &Client, rights: &Rights) -> Result<Vec<Assignment>
 
 /// Returns whether `name` is the `aws_kms.clients_key` of `node`, or the default of that setting if
 /// it is unknown.
-fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
+pub fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
     let reported = node.map(|node| &node.clients_key);
     let key = reported
         .filter(|key| !key.is_empty())

@@ -13,40 +13,41 @@
 //! forwards its requests to the cluster.
 
 use keswick_access::authz::policy::Policy;
-use keswick_deployment::access::preset::{self, Preset, SIDECAR_RULE};
-use keswick_deployment::access::{default_keys, secrets};
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
 
-use crate::access::client_kind::ClientKind;
-use crate::access::sidecar;
-use crate::access::variable_files::VariableFiles;
+use super::client_kind::ClientKind;
+use super::sidecar;
+use super::variable_files::VariableFiles;
+use crate::access::preset::{self, Preset, SIDECAR_RULE};
+use crate::access::{default_keys, secrets};
 
 /// What the application has after the command.
-pub(super) struct Wanted {
+pub struct Wanted {
     /// The preset of the rules. If `is_custom` is set, no preset has produced the rules, and this
     /// is only the one that fits the files: `object-store` for those of MinIO, otherwise `encrypt`.
-    pub(super) preset: Preset,
-    pub(super) rules: WritePolicyRequest,
+    pub preset: Preset,
+    /// The rules of the policy.
+    pub rules: WritePolicyRequest,
     /// Whether the files get the variables of MinIO, of another application, or, if that is
     /// unknown, of both.
-    pub(super) kind: ClientKind,
+    pub kind: ClientKind,
     /// MinIO's default key. It is set exactly if [`Self::may_be_minio`] is true.
-    pub(super) default_key: Option<String>,
+    pub default_key: Option<String>,
     /// Whether the default key was derived from a key pattern, because neither the existing policy
     /// nor a file names it. False for an application without a policy, which has no default key
     /// yet.
-    pub(super) is_default_key_guessed: bool,
+    pub is_default_key_guessed: bool,
     /// Whether the application keeps a custom policy.
-    pub(super) is_custom: bool,
+    pub is_custom: bool,
 }
 
 impl Wanted {
     /// Combines the flags `given_preset`, `keys` and `kv` with the existing `policy` and `files`,
     /// or returns a usage error.
-    pub(super) fn new<'a>(
+    pub fn new<'a>(
         given_preset: Option<Preset>,
         mut keys: Vec<&'a str>,
         mut kv: Vec<&'a str>,
@@ -118,13 +119,13 @@ impl Wanted {
     }
 
     /// Returns whether the client is or may be MinIO. Only such a client has a default key.
-    pub(super) fn may_be_minio(&self) -> bool {
+    pub fn may_be_minio(&self) -> bool {
         self.kind != ClientKind::Application
     }
 
     /// Makes `key` MinIO's default key, or returns a usage error. A client with a custom policy may
     /// be of any kind so far; it counts as MinIO from now on.
-    pub(super) fn set_default_key(&mut self, key: &str) -> Result<(), String> {
+    pub fn set_default_key(&mut self, key: &str) -> Result<(), String> {
         if !self.may_be_minio() && !self.is_custom {
             return Err("'--default-key' needs the preset 'object-store'".to_owned());
         }
@@ -144,7 +145,7 @@ impl Wanted {
     }
 
     /// Returns the default key, unless it is a guess or the rules don't allow it.
-    pub(super) fn known_default_key(&self) -> Option<&str> {
+    pub fn known_default_key(&self) -> Option<&str> {
         self.default_key
             .as_deref()
             .filter(|key| !self.is_default_key_guessed && self.allows_key(key))
@@ -173,7 +174,7 @@ impl Wanted {
 
     /// Adds the rule that a sidecar needs, or returns a usage error if none can serve the
     /// application.
-    pub(super) fn add_sidecar(&mut self) -> Result<(), &'static str> {
+    pub fn add_sidecar(&mut self) -> Result<(), &'static str> {
         let has_secrets = self
             .rules
             .allow

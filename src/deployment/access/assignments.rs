@@ -1,25 +1,25 @@
 //! Finds out which policy each identity has. The API needs one request per identity for that.
 
-use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::concurrent_reads::ConcurrentReads;
 use keswick_wire::error::IDENTITY_NOT_FOUND;
 use keswick_wire::identity::IdentityDescription;
 use serde::Serialize;
 
-use crate::terminal::output::{Output, Style};
+use crate::concurrent_reads::ConcurrentReads;
 
 /// An identity with its policy.
 #[derive(Serialize)]
-pub(crate) struct Assignment {
-    pub(crate) identity: String,
+pub struct Assignment {
+    /// Hash of the public key.
+    pub identity: String,
+    /// What the server knows about the identity.
     #[serde(flatten)]
-    pub(crate) description: IdentityDescription,
+    pub description: IdentityDescription,
 }
 
 /// Describes the `identities`, sorted by policy. Omits those that were removed after they were
 /// listed.
-pub(crate) async fn describe(
+pub async fn describe(
     client: &Client,
     identities: &[String],
 ) -> Result<Vec<Assignment>, ClientError> {
@@ -45,39 +45,14 @@ pub(crate) async fn describe(
     Ok(assignments)
 }
 
-/// Formats a table of identities and their policies.
-pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
-    const HEADER: [&str; 2] = ["Identity", "Policy"];
-
-    let rows = assignments
-        .iter()
-        .map(|assignment| {
-            let policy = match assignment.description.policy.as_str() {
-                "" if assignment.description.admin => "(admin)",
-                policy => policy,
-            };
-            [assignment.identity.as_str(), policy].map(|cell| escape_for_display(cell).into_owned())
-        })
-        .collect::<Vec<_>>();
-
-    let line = |[identity, policy]: [&str; 2]| format!("{identity:<64}  {policy}");
-    let mut table = output.paint(Style::UNDERLINE, &line(HEADER)) + "\n";
-    table.extend(
-        rows.iter()
-            .map(|[identity, policy]| line([identity, policy]) + "\n"),
-    );
-    // If the table is too wide for the terminal, print each row as a record instead.
-    output.fit_table(table, HEADER, &rows)
-}
-
 /// Returns the identities that have the `policy`.
-pub(crate) async fn with_policy(client: &Client, policy: &str) -> Result<Vec<String>, ClientError> {
+pub async fn with_policy(client: &Client, policy: &str) -> Result<Vec<String>, ClientError> {
     let names = client.list_identities_for(policy).await?;
     select_with_policy(client, &names, policy).await
 }
 
 /// Describes each of the identities `names`, and returns those that have the `policy`.
-pub(crate) async fn select_with_policy(
+pub async fn select_with_policy(
     client: &Client,
     names: &[String],
     policy: &str,
