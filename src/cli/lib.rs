@@ -19,6 +19,7 @@ mod connect;
 mod default_keys;
 mod deploy;
 mod diagnose;
+mod diagnosis;
 mod failure;
 mod file;
 mod glob;
@@ -173,7 +174,9 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         }) => block_on_with_progress(init::renew::run(args)),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Backup(args)) => backup::run(args),
-        Some(Command::Cluster { command }) => cluster::run(command),
+        Some(Command::Cluster { command }) => cluster::run(command, |args| {
+            block_on(diagnose::run("kes cluster diagnose", args))
+        }),
         Some(Command::Key { command }) => block_on_with_progress(key::run(command)),
         Some(Command::Kv { command }) => block_on_with_progress(kv::run(command)),
         Some(Command::File { command }) => block_on(file::run(command)),

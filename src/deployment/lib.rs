@@ -17,6 +17,7 @@ pub mod environment_file;
 mod error;
 pub mod grant;
 pub mod playbook;
+pub mod survey;
 pub mod unchecked;
 pub mod written_environment;
 

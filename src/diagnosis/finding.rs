@@ -1,4 +1,4 @@
-//! One result of a diagnosis.
+//! The results of a diagnosis.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -24,6 +24,27 @@ impl Severity {
             Self::Critical
         } else {
             Self::Warning
+        }
+    }
+}
+
+/// All findings and the verdict, in the form of the JSON output.
+#[derive(Serialize)]
+pub struct Diagnosis {
+    /// Whether no action is required.
+    pub ok: bool,
+    /// The findings, most urgent first.
+    pub findings: Vec<Finding>,
+}
+
+impl Diagnosis {
+    /// Sorts the `findings`. The diagnosis is ok if all of them are notes.
+    pub fn new(mut findings: Vec<Finding>) -> Self {
+        findings.sort_by_key(|finding| finding.severity);
+        let is_note = |finding: &Finding| finding.severity == Severity::Note;
+        Self {
+            ok: findings.iter().all(is_note),
+            findings,
         }
     }
 }

@@ -22,7 +22,7 @@ mod tests;
 
 pub use clocks::CORRECT_CLOCKS;
 pub use cluster::differing_settings;
-pub use finding::{AffectedObject, Finding, Severity};
+pub use finding::{AffectedObject, Diagnosis, Finding, Severity};
 pub use observations::{Observations, SurveyFailure};
 pub use reachability::CHECK_DATES;
 pub use sites::risk_of_voter_sites;

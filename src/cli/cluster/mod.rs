@@ -33,16 +33,20 @@ use self::plan::Plan;
 use self::request::Request;
 use self::site::args::SiteCommand;
 use super::connect;
+use super::diagnose::args::DiagnoseArgs;
 use super::failure::Failure;
 use super::init::{add_node, save_id};
 use super::terminal::output::{Output, report_change};
 use super::terminal::watch::watch;
 use super::terminal::width::{columns, pad};
-use super::{block_on, deploy, diagnose, loaded_directory};
+use super::{block_on, deploy, loaded_directory};
 use args::{ClusterCommand, ServerCommandArgs};
 
-/// Runs `kes cluster`.
-pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
+/// Runs `kes cluster`. `diagnose` runs `kes cluster diagnose`, another name of `kes diagnose`.
+pub(crate) fn run(
+    command: &ClusterCommand,
+    diagnose: impl FnOnce(&DiagnoseArgs) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     match Plan::from_command(command)? {
         Plan::NewRootKey(args) => root_key::create(args),
         Plan::WrapRootKeys(args) => root_key::wrap(args),
@@ -54,7 +58,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::Site(command) => block_on(site::run(command)),
         Plan::ShowSnapshot(args) => snapshot_show::run(args),
         Plan::ListSnapshots(args) => block_on(snapshot_ls::run(args)),
-        Plan::Diagnose(args) => block_on(diagnose::run("kes cluster diagnose", args)),
+        Plan::Diagnose(args) => diagnose(args),
         Plan::Add(args) => block_on(async {
             let client = add_node::run(args).await?;
             // There is no client with `--files-only`, which doesn't change the members.

@@ -5,11 +5,26 @@
 use std::path::Path;
 
 use keswick_deployment::grant::sidecar::{RENEW_CERTIFICATE, configured_servers};
-use keswick_diagnosis::{CHECK_DATES, CORRECT_CLOCKS, Finding, Severity};
+use keswick_diagnosis::{CHECK_DATES, CORRECT_CLOCKS, Diagnosis, Finding, Severity};
 use keswick_wire::diagnosis::NodeReport;
 
+use crate::diagnosis::Surveys;
+
+/// Diagnoses the sidecar that runs with `directory`.
+pub(super) fn diagnose(directory: &Path, surveys: &Surveys) -> Diagnosis {
+    let mut findings = keswick_diagnosis::diagnose(&surveys.observations());
+    findings.iter_mut().for_each(adapt_advice);
+
+    let missed_reloads = surveys
+        .responses
+        .iter()
+        .filter_map(|(_, survey)| missed_reload(directory, &survey.as_ref().ok()?.server));
+    findings.extend(missed_reloads);
+    Diagnosis::new(findings)
+}
+
 /// Replaces the advice in `finding` if a sidecar needs different steps than other servers.
-pub(super) fn adapt_advice(finding: &mut Finding) {
+fn adapt_advice(finding: &mut Finding) {
     if finding.action == CORRECT_CLOCKS {
         return;
     }
@@ -40,7 +55,7 @@ pub(super) fn adapt_advice(finding: &mut Finding) {
 }
 
 /// Returns a finding if the sidecar with this `report` doesn't use the nodes of its `directory`.
-pub(super) fn missed_reload(directory: &Path, report: &NodeReport) -> Option<Finding> {
+fn missed_reload(directory: &Path, report: &NodeReport) -> Option<Finding> {
     let used_nodes = &report.keystore.as_ref()?.location;
     let configured_nodes = configured_servers(directory)?.join(", ");
 

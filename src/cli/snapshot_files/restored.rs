@@ -10,10 +10,10 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
 use keswick_client::Client;
 use keswick_cluster::scheduled_snapshot_time;
+use keswick_deployment::survey::survey_failure;
 use keswick_diagnosis::Observations;
 use keswick_wire::cluster::RestoreSummary;
 
-use crate::diagnose::survey_failure;
 use crate::terminal::output::print_labeled_error;
 
 /// How long the nodes may take to list the files of the restored cluster.

@@ -15,11 +15,11 @@ use super::xml;
 
 /// Credentials for signing a request.
 #[derive(Clone)]
-pub(super) struct Credentials(StaticCredentials);
+pub struct Credentials(StaticCredentials);
 
 impl Credentials {
     /// Trims each part, because a value from a file often ends with a line break.
-    pub(super) fn new(parts: &StaticCredentials) -> Self {
+    pub fn new(parts: &StaticCredentials) -> Self {
         let trim = |part: &SecretString| SecretString::new(part.expose().trim().to_owned());
         Self(StaticCredentials {
             access_key: trim(&parts.access_key),

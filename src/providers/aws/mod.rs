@@ -13,11 +13,10 @@
 mod api;
 mod chain;
 mod credentials;
-pub mod inspection;
 #[cfg(test)]
 mod live_tests;
 mod open;
-mod s3;
+pub mod s3;
 mod sdk_http;
 mod sign;
 #[cfg(test)]
@@ -26,7 +25,7 @@ mod test_service;
 mod tests;
 mod wire;
 mod wrapping_key;
-mod xml;
+pub mod xml;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,6 +42,8 @@ use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use tokio::time::{Instant, sleep};
 
 use api::{Api, Operation, STORE, error_from_response, failed};
+pub use credentials::Credentials;
+pub use open::url;
 pub use s3::S3Bucket;
 use wire::{
     AwsErrorCode, CreateSecret, DeleteSecret, GetSecretValue, ListSecrets, NewValue, SecretList,

@@ -159,7 +159,7 @@ pub(super) fn public_endpoint(service: &str, region: &str) -> String {
 }
 
 /// Parses the endpoint URL. The scheme defaults to HTTPS.
-pub(super) fn url(endpoint: &str) -> Result<Url, RestOpenError> {
+pub fn url(endpoint: &str) -> Result<Url, RestOpenError> {
     let endpoint = endpoint.trim();
     let text = if endpoint.contains("://") {
         endpoint.to_owned()

@@ -1,6 +1,6 @@
 //! Lists, reads, writes and deletes the objects in one folder of an S3 bucket, which holds
 //! snapshots. Requests use path-style URLs. The signing and parsing helpers at the end are shared
-//! with the `inspection` module.
+//! with the crate `store_check`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,10 +45,13 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 /// Maximum number of pages in a listing. A page has up to 1,000 objects.
 const PAGES_MAX: usize = 100;
 
-pub(super) const BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
+/// Header with the region of a bucket.
+pub const BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 const CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
-pub(super) const ENCRYPTION: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
-pub(super) const ENCRYPTION_KEY: HeaderName =
+/// Header with the algorithm of an encrypted object.
+pub const ENCRYPTION: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
+/// Header with the ID of the key of an encrypted object.
+pub const ENCRYPTION_KEY: HeaderName =
     HeaderName::from_static("x-amz-server-side-encryption-aws-kms-key-id");
 
 /// A folder in a bucket of AWS or of another store with the S3 API.
@@ -342,7 +345,7 @@ impl Bucket for S3Bucket {
 }
 
 /// Adds the headers that authenticate `request`, which has this `method` and `url`.
-pub(super) fn signed(
+pub fn signed(
     mut request: Request,
     method: &Method,
     url: &str,
@@ -371,17 +374,18 @@ pub(super) fn signed(
 
 /// Returns the name of the key in a key ID. MinIO uses `arn:aws:kms:NAME`, and other stores the
 /// name alone, `alias/NAME`, or an ARN that ends with `key/NAME`.
-pub(super) fn key_name(id: &str) -> String {
+pub fn key_name(id: &str) -> String {
     id.rsplit([':', '/']).take(1).collect()
 }
 
 /// Percent-encodes the value of a query parameter.
-pub(super) fn encode(value: &str) -> String {
+pub fn encode(value: &str) -> String {
     // Encode it as a path segment, and strip the leading slash.
     Request::path_of([value]).split_off(1)
 }
 
-pub(super) fn header<'a>(response: &'a RemoteResponse, name: &HeaderName) -> Option<&'a str> {
+/// Returns the header `name`, or `None` if it is missing or not ASCII.
+pub fn header<'a>(response: &'a RemoteResponse, name: &HeaderName) -> Option<&'a str> {
     response.headers.get(name)?.to_str().ok()
 }
 
@@ -431,7 +435,8 @@ fn explain(response: &RemoteResponse) -> Option<String> {
     ))
 }
 
-pub(super) fn malformed(problem: &str) -> RemoteError {
+/// Returns the error for a response that has this `problem`.
+pub fn malformed(problem: &str) -> RemoteError {
     RemoteError::Malformed(format!("the response of the object store {problem}"))
 }
 

@@ -13,7 +13,7 @@ pub(super) struct ObjectPage {
 
 /// Returns the text of the element `field`, or `None` if `body` is not a document `root` with such
 /// a child.
-pub(super) fn field(body: &[u8], root: &str, field: &str) -> Option<String> {
+pub fn field(body: &[u8], root: &str, field: &str) -> Option<String> {
     let mut document = Document::try_from(body).ok()?;
     let mut element = document.root_element().ok()?;
     if element.start_el().local() != root {
@@ -69,7 +69,8 @@ fn listed_object(element: &mut ScopedDecoder<'_, '_>) -> Option<ListedObject> {
     })
 }
 
-pub(super) fn text(element: &mut ScopedDecoder<'_, '_>) -> Option<String> {
+/// Returns the text of `element`, or `None` if it has child elements or is malformed.
+pub fn text(element: &mut ScopedDecoder<'_, '_>) -> Option<String> {
     try_data(element).ok().map(String::from)
 }
 

@@ -1,16 +1,55 @@
-//! Prints the result of `kes diagnose --store`, which checks an object store, as text or as JSON.
+//! The result of a check, as a table and as JSON.
 
 use std::collections::BTreeMap;
 
-use keswick_providers::aws::inspection::ObjectState;
+use keswick_base::os::files::FileError;
+use keswick_diagnosis::Diagnosis;
 use serde::Serialize;
 
-use super::checklist::Checklist;
-use super::counts::{BucketScan, StateFields};
-use super::report::{Coverage, StoreReport};
-use crate::diagnose::args::DiagnoseArgs;
-use crate::failure::Failure;
-use crate::terminal::output::Output;
+use crate::checklist::Checklist;
+use crate::counts::{BucketScan, StateFields};
+use crate::inspection::ObjectState;
+use crate::journal::Journal;
+use crate::report::{Coverage, StoreReport};
+
+/// The result of a check.
+pub struct CheckResult {
+    pub(crate) checklist: Checklist,
+    /// What is known about the store, or `None` if it has not responded.
+    pub(crate) report: Option<StoreReport>,
+    /// The file of `--resume`, if its scan has ended.
+    pub(crate) finished_journal: Option<Journal>,
+}
+
+impl CheckResult {
+    /// Returns the findings and the verdict.
+    pub fn diagnosis(&self) -> &Diagnosis {
+        self.checklist.diagnosis()
+    }
+
+    /// Returns the result in the form of the JSON output.
+    pub fn as_json(&self) -> impl Serialize {
+        StoreDiagnosis {
+            checklist: &self.checklist,
+            store: self.report.as_ref().map(summary),
+        }
+    }
+
+    /// Returns rows with a bucket, a number of objects and their state. Returns `None` if the store
+    /// has not responded.
+    pub fn object_counts(&self) -> Option<impl Iterator<Item = [String; 3]>> {
+        Some(self.report.as_ref()?.buckets.iter().flat_map(table_rows))
+    }
+
+    /// Deletes the file of `--resume` if its scan has ended. Call it after the result is printed.
+    ///
+    /// # Errors
+    ///
+    /// [`FileError`] if the file cannot be deleted.
+    pub fn remove_progress(&mut self) -> Result<(), FileError> {
+        self.finished_journal.take().map_or(Ok(()), Journal::remove)
+    }
+}
 
 /// The JSON output.
 #[derive(Serialize)]
@@ -44,32 +83,6 @@ struct ObjectCount<'a> {
     count: u64,
     #[serde(flatten)]
     state: StateFields<'a>,
-}
-
-/// Prints `checklist`, and the counts of `report` if the store has responded.
-pub(super) fn print(
-    checklist: &Checklist,
-    report: Option<&StoreReport>,
-    args: &DiagnoseArgs,
-) -> Result<(), Failure> {
-    let output = Output::detect().with_color(args.color.color);
-    if args.json {
-        let store = report.map(summary);
-        output.print_json(&StoreDiagnosis { checklist, store }, true)?;
-        return Ok(());
-    }
-
-    if let Some(report) = report
-        && args.all_objects
-    {
-        let rows = report.buckets.iter().flat_map(table_rows);
-        output.print(&format!(
-            "{}\n",
-            output.table(["Bucket", "Objects", "State"], rows)
-        ))?;
-    }
-    output.print(&checklist.diagnosis().to_text(&output))?;
-    Ok(())
 }
 
 fn summary(report: &StoreReport) -> StoreSummary<'_> {

@@ -13,13 +13,13 @@ use std::time::Duration;
 use http::{HeaderName, Method};
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_http_client::Request;
+use keswick_providers::aws::s3::header;
 use serde::Deserialize;
 
 use super::{Gap, InspectedStore, StoreError};
-use crate::aws::s3::header;
 
 /// Number of log entries that are requested from a server. MinIO blocks if it has to send more.
-pub const LOG_ENTRIES_MAX: usize = 1000;
+pub(crate) const LOG_ENTRIES_MAX: usize = 1000;
 
 /// How long the log is read. MinIO sends its stored entries at once, and then a space twice a
 /// second.
@@ -32,18 +32,18 @@ const LOG_BYTES_MAX: usize = 16 << 20;
 const START_FAILURES: [&str; 2] = ["Unable to initialize config", "Unable to initialize IAM"];
 
 /// Prefix of the message that MinIO logs during its start if it can't decrypt its list of tiers.
-pub const TIERS_FAILURE: &str = "failed to decrypt ciphertext";
+pub(crate) const TIERS_FAILURE: &str = "failed to decrypt ciphertext";
 
 /// Header of MinIO's health check with the number of drives that a write needs.
 const WRITE_QUORUM: HeaderName = HeaderName::from_static("x-minio-write-quorum");
 
 /// The log as one server has sent it.
 #[derive(Debug)]
-pub struct LogView {
+pub(crate) struct LogView {
     /// A hash of each entry.
-    pub entries: Vec<u64>,
+    pub(crate) entries: Vec<u64>,
     /// The message with which a server has logged a start without its settings, users or tiers.
-    pub start_failure: Option<&'static str>,
+    pub(crate) start_failure: Option<&'static str>,
 }
 
 #[derive(Deserialize)]
@@ -70,7 +70,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`Gap`] if MinIO doesn't list its servers.
-    pub async fn servers(&self) -> Result<Vec<String>, Gap> {
+    pub(crate) async fn servers(&self) -> Result<Vec<String>, Gap> {
         // A write quorum of 1 means a single server. This check needs no permission. If it fails,
         // request the list of servers instead.
         let health = self.get("/minio/health/cluster".to_owned()).await;
@@ -93,7 +93,7 @@ impl InspectedStore {
 
     /// Returns the seconds since the latest start of a running server. Returns `None` if the store
     /// doesn't report that.
-    pub async fn shortest_uptime(&self) -> Option<u64> {
+    pub(crate) async fn shortest_uptime(&self) -> Option<u64> {
         let servers = self.server_list().await.ok()?;
         let running = servers.iter().filter(|server| server.state != "offline");
         running.map(|server| server.uptime).min()
@@ -129,7 +129,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`Gap`] if the log can't be read to its end.
-    pub async fn log(&self) -> Result<LogView, Gap> {
+    pub(crate) async fn log(&self) -> Result<LogView, Gap> {
         let path = format!("/minio/admin/v3/log?limit={LOG_ENTRIES_MAX}&logType=ALL&node=");
         let request = Request::new(Method::GET, path)
             .response_bytes_max(LOG_BYTES_MAX)

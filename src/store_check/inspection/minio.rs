@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use keswick_providers::aws::s3::encode;
 use serde::Deserialize;
 
 use super::{Gap, InspectedStore, Obstacle, StoreError};
-use crate::aws::s3::encode;
 
 /// Key server names that MinIO reports if it only has the static key in `MINIO_KMS_SECRET_KEY`.
 /// The name depends on the release.
@@ -16,7 +16,7 @@ const STATIC_KEY_SERVERS: [&str; 2] = ["MinIO builtin", "SecretKey"];
 
 /// What a store reports about its key server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum KmsStatus {
+pub(crate) enum KmsStatus {
     /// The store doesn't have MinIO's routes.
     OtherStore,
     /// MinIO has no key server.
@@ -29,13 +29,13 @@ pub enum KmsStatus {
 
 /// The key server of a MinIO.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KeyServer {
+pub(crate) struct KeyServer {
     /// Name of the default key.
-    pub default_key: String,
+    pub(crate) default_key: String,
     /// Each address of the key server, and whether MinIO gets its status there.
-    pub endpoints: BTreeMap<String, bool>,
+    pub(crate) endpoints: BTreeMap<String, bool>,
     /// Whether MinIO has a single key in its environment instead of a real key server.
-    pub is_static: bool,
+    pub(crate) is_static: bool,
 }
 
 #[derive(Deserialize)]
@@ -72,7 +72,7 @@ impl InspectedStore {
     /// * The store doesn't respond.
     /// * MinIO refuses the request.
     /// * The response doesn't show whether the store is a MinIO, such as the error of a proxy.
-    pub async fn kms_status(&self) -> Result<KmsStatus, Gap> {
+    pub(crate) async fn kms_status(&self) -> Result<KmsStatus, Gap> {
         let response = self.get("/minio/kms/v1/status".to_owned()).await?;
         if let (200, Ok(status)) = (response.status, response.json::<StatusResponse>()) {
             let endpoints = status.endpoints.unwrap_or_default().into_iter();
@@ -131,7 +131,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`Gap`] if MinIO has not tried the key.
-    pub async fn key_problem(&self, name: &str) -> Result<Option<String>, Gap> {
+    pub(crate) async fn key_problem(&self, name: &str) -> Result<Option<String>, Gap> {
         Ok(self.key_status(name).await?.problem().cloned())
     }
 

@@ -22,18 +22,16 @@ use keswick_http_client::{
     ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy, Roots,
     TlsOptions,
 };
+use keswick_providers::aws::s3::{BUCKET_REGION, header, signed};
+use keswick_providers::aws::{Credentials, StaticCredentials, url, xml};
 use reqwest::Url;
 use serde::Deserialize;
 
-pub use self::gap::{Gap, Obstacle};
-pub use self::listing::{BucketRule, ObjectVersion, PageMarker, VersionPage};
-pub use self::log::{LOG_ENTRIES_MAX, LogView, TIERS_FAILURE};
-pub use self::minio::{KeyServer, KmsStatus};
-pub use self::objects::{ObjectReading, ObjectState};
-use super::credentials::Credentials;
-use super::open::url;
-use super::s3::{BUCKET_REGION, header, signed};
-use super::{StaticCredentials, xml};
+pub(crate) use self::gap::{Gap, Obstacle};
+pub(crate) use self::listing::{BucketRule, ObjectVersion, PageMarker, VersionPage};
+pub(crate) use self::log::{LOG_ENTRIES_MAX, LogView, TIERS_FAILURE};
+pub(crate) use self::minio::{KeyServer, KmsStatus};
+pub(crate) use self::objects::{ObjectReading, ObjectState};
 
 /// Timeout for one request. A listing of MinIO may decrypt each of its objects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,19 +43,19 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_
 const MESSAGE_BYTES_MAX: usize = 300;
 
 /// How to reach a store.
-pub struct StoreAccess {
+pub(crate) struct StoreAccess {
     /// URL of the store, without a bucket.
-    pub endpoint: String,
+    pub(crate) endpoint: String,
     /// Region for signatures, until the store names another one.
-    pub region: String,
+    pub(crate) region: String,
     /// Credentials for signatures.
-    pub credentials: StaticCredentials,
+    pub(crate) credentials: StaticCredentials,
     /// Authorities that are trusted to verify the store.
-    pub roots: Roots,
+    pub(crate) roots: Roots,
 }
 
 /// A client that reads the settings and objects of one store.
-pub struct InspectedStore {
+pub(crate) struct InspectedStore {
     client: HttpClient,
     endpoint: Url,
     roots: Roots,
@@ -143,7 +141,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`RemoteError::Unusable`] if the endpoint or a file with certificates is invalid.
-    pub fn new(access: StoreAccess, requests_max: usize) -> Result<Self, RemoteError> {
+    pub(crate) fn new(access: StoreAccess, requests_max: usize) -> Result<Self, RemoteError> {
         let (client, endpoint) = http_client(&access.endpoint, &access.roots, requests_max)?;
         Ok(Self {
             client,
@@ -162,7 +160,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`Gap`] if the address is invalid.
-    pub fn at_server(&self, address: &str) -> Result<Self, Gap> {
+    pub(crate) fn at_server(&self, address: &str) -> Result<Self, Gap> {
         let (client, endpoint) = http_client(address, &self.roots, 1)?;
         Ok(Self {
             client,
@@ -177,12 +175,12 @@ impl InspectedStore {
     }
 
     /// Returns the URL of the store.
-    pub fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         self.endpoint.as_str().trim_end_matches('/')
     }
 
     /// Returns whether a response has shown that the store is MinIO.
-    pub fn is_known_as_minio(&self) -> bool {
+    pub(crate) fn is_known_as_minio(&self) -> bool {
         self.is_minio.load(Ordering::Relaxed)
     }
 

@@ -15,10 +15,11 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use keswick_base::clock::Timestamp;
 use keswick_base::os::{cache, files};
-use keswick_providers::aws::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
+
+use crate::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
 
 /// Number of logs that are read at a time. Concurrent reads add only one duplicate together.
 const PARALLEL_LOGS: usize = 32;
@@ -31,15 +32,15 @@ const START_SECONDS: u64 = 3;
 
 /// What the logs of all servers have shown.
 #[derive(Default)]
-pub(super) struct Logs {
+pub(crate) struct Logs {
     /// The message with which a server has logged a start without its settings, users or tiers.
-    pub(super) start_failure: Option<String>,
+    pub(crate) start_failure: Option<String>,
     /// Why the log is unreadable at the store's address, or why the servers are unknown.
-    pub(super) gap: Option<Gap>,
+    pub(crate) gap: Option<Gap>,
     /// URLs of the servers that have logged too much to show their start.
-    pub(super) full_servers: Vec<String>,
+    pub(crate) full_servers: Vec<String>,
     /// URLs of the servers that have not sent their log, each with the reason.
-    pub(super) unread_servers: Vec<(String, Gap)>,
+    pub(crate) unread_servers: Vec<(String, Gap)>,
 }
 
 /// The complete result of an earlier run.
@@ -53,7 +54,7 @@ struct CachedLogs {
 
 /// Returns what the logs have shown since the latest start of a server. Reads them unless an
 /// earlier run has.
-pub(super) async fn read(store: &InspectedStore) -> Logs {
+pub(crate) async fn read(store: &InspectedStore) -> Logs {
     let (servers, uptime) = tokio::join!(store.servers(), store.shortest_uptime());
     let now = Timestamp::now().seconds;
     let cache_file = servers

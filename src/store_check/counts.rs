@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use keswick_diagnosis::AffectedObject;
-use keswick_providers::aws::inspection::{Gap, ObjectReading, ObjectState, PageMarker};
 use serde::{Deserialize, Serialize};
+
+use crate::inspection::{Gap, ObjectReading, ObjectState, PageMarker};
 
 /// Number of objects that are named for each problem.
 const EXAMPLES_MAX: usize = 3;
@@ -19,37 +20,37 @@ const OTHERS: &str = "(others)";
 
 /// One version of an object that needs the user's attention.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Problem {
-    pub(super) name: String,
-    pub(super) version: Option<String>,
-    pub(super) reading: ObjectReading,
+pub(crate) struct Problem {
+    pub(crate) name: String,
+    pub(crate) version: Option<String>,
+    pub(crate) reading: ObjectReading,
 }
 
 /// The objects of one bucket that have the same state.
 #[derive(Default)]
-pub(super) struct ObjectGroup {
-    pub(super) count: u64,
-    pub(super) examples: Vec<AffectedObject>,
+pub(crate) struct ObjectGroup {
+    pub(crate) count: u64,
+    pub(crate) examples: Vec<AffectedObject>,
 }
 
 /// What is known about the objects of one bucket.
 #[derive(Default)]
-pub(super) struct BucketScan {
-    pub(super) name: String,
-    pub(super) groups: BTreeMap<ObjectState, ObjectGroup>,
+pub(crate) struct BucketScan {
+    pub(crate) name: String,
+    pub(crate) groups: BTreeMap<ObjectState, ObjectGroup>,
     /// The objects that the store has failed to replicate. They are also in `groups`.
-    pub(super) unreplicated: ObjectGroup,
+    pub(crate) unreplicated: ObjectGroup,
     /// Position in the listing from which a resumed scan continues.
-    pub(super) start: Option<PageMarker>,
+    pub(crate) start: Option<PageMarker>,
     /// Why the work on this bucket has ended early, if it has.
-    pub(super) gap: Option<Gap>,
+    pub(crate) gap: Option<Gap>,
     /// Whether the work on this bucket has ended.
-    pub(super) has_ended: bool,
+    pub(crate) has_ended: bool,
 }
 
 /// A state in the form of the JSON output.
 #[derive(Serialize)]
-pub(super) struct StateFields<'a> {
+pub(crate) struct StateFields<'a> {
     state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
@@ -87,12 +88,12 @@ impl ObjectGroup {
 
 impl BucketScan {
     /// Counts `count` objects that have `state`, and no problem.
-    pub(super) fn add_healthy(&mut self, state: &ObjectState, count: u64) {
+    pub(crate) fn add_healthy(&mut self, state: &ObjectState, count: u64) {
         self.group(state).count += count;
     }
 
     /// Counts an object with a problem, and keeps its name if its group needs another example.
-    pub(super) fn add_problem(&mut self, problem: &Problem) {
+    pub(crate) fn add_problem(&mut self, problem: &Problem) {
         self.group(&problem.reading.state).add(problem);
         if problem.reading.has_failed_replication {
             self.unreplicated.add(problem);
@@ -118,18 +119,18 @@ impl BucketScan {
     }
 
     /// Returns the number of objects that were counted.
-    pub(super) fn object_count(&self) -> u64 {
+    pub(crate) fn object_count(&self) -> u64 {
         self.groups.values().map(|group| group.count).sum()
     }
 
     /// Returns whether no object was left out.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.has_ended && self.gap.is_none()
     }
 }
 
 /// Returns whether an object with this `reading` needs the user's attention.
-pub(super) fn is_problem(reading: &ObjectReading) -> bool {
+pub(crate) fn is_problem(reading: &ObjectReading) -> bool {
     match reading.state {
         ObjectState::Plain | ObjectState::Unreadable { .. } | ObjectState::NotChecked(_) => true,
         ObjectState::Encrypted(_) | ObjectState::CustomerKey | ObjectState::Empty => {

@@ -6,12 +6,12 @@ use aws_smithy_xml::decode::{Document, ScopedDecoder};
 use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_http_client::Request;
+use keswick_providers::aws::s3::{encode, key_name};
+use keswick_providers::aws::xml::{field, text};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
 use super::{Gap, InspectedStore, StoreError};
-use crate::aws::s3::{encode, key_name};
-use crate::aws::xml::{field, text};
 
 /// Storage classes whose objects are in the store itself. MinIO names a remote tier instead.
 const LOCAL_CLASSES: [&str; 5] = [
@@ -28,7 +28,7 @@ const MINIO_OWNER: &str = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8
 
 /// How a bucket encrypts the objects whose uploads don't ask for encryption.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum BucketRule {
+pub(crate) enum BucketRule {
     /// The bucket has no rule.
     None,
     /// The store chooses the key. MinIO uses its default key.
@@ -39,33 +39,33 @@ pub enum BucketRule {
 
 /// One version of an object, other than a delete marker.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ObjectVersion {
+pub(crate) struct ObjectVersion {
     /// Name of the object.
-    pub name: String,
+    pub(crate) name: String,
     /// ID of the version, or `None` for a current version that has no ID.
-    pub id: Option<String>,
+    pub(crate) id: Option<String>,
     /// Time of the upload, in a form that sorts by time.
-    pub modified: String,
+    pub(crate) modified: String,
     /// Whether the object has no content.
-    pub is_empty: bool,
+    pub(crate) is_empty: bool,
     /// Whether the content may be in a remote tier or an archive.
-    pub is_remote: bool,
+    pub(crate) is_remote: bool,
 }
 
 /// The place at which a listing continues.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PageMarker {
+pub(crate) struct PageMarker {
     key: String,
     version: String,
 }
 
 /// One page of a listing.
 #[derive(PartialEq, Eq, Debug)]
-pub struct VersionPage {
+pub(crate) struct VersionPage {
     /// The versions, without delete markers.
-    pub versions: Vec<ObjectVersion>,
+    pub(crate) versions: Vec<ObjectVersion>,
     /// Start of the next page, or `None` on the last page.
-    pub next: Option<PageMarker>,
+    pub(crate) next: Option<PageMarker>,
 }
 
 impl InspectedStore {
@@ -74,7 +74,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`Gap`] if the store doesn't list them.
-    pub async fn buckets(&self) -> Result<Vec<String>, Gap> {
+    pub(crate) async fn buckets(&self) -> Result<Vec<String>, Gap> {
         let request = Request::new(Method::GET, "/").response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let response = self.send(&Method::GET, request).await?;
         if response.status != 200 {
@@ -91,7 +91,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`Gap`] if the store reports neither a rule nor its absence.
-    pub async fn rule(&self, bucket: &str) -> Result<BucketRule, Gap> {
+    pub(crate) async fn rule(&self, bucket: &str) -> Result<BucketRule, Gap> {
         let response = self
             .get(format!("{}?encryption=", Request::path_of([bucket])))
             .await?;
@@ -121,7 +121,7 @@ impl InspectedStore {
     }
 
     /// Returns whether the store confirms that `bucket` is not replicated.
-    pub async fn lacks_replication(&self, bucket: &str) -> bool {
+    pub(crate) async fn lacks_replication(&self, bucket: &str) -> bool {
         let path = format!("{}?replication=", Request::path_of([bucket]));
         self.get(path).await.is_ok_and(|response| {
             StoreError::of(&response).code == "ReplicationConfigurationNotFoundError"
@@ -134,7 +134,7 @@ impl InspectedStore {
     /// # Errors
     ///
     /// [`Gap`] if the store doesn't return the page.
-    pub async fn versions(
+    pub(crate) async fn versions(
         &self,
         bucket: &str,
         prefix: &str,

@@ -7,12 +7,12 @@
 use keswick_base::os::system;
 use keswick_diagnosis::Finding;
 use keswick_diagnosis::Severity::{Critical, Warning};
-use keswick_providers::aws::inspection::{BucketRule, Gap, KmsStatus, ObjectState, Obstacle};
 
-use super::checklist::{Outcome, advice};
-use super::counts::{BucketScan, ObjectGroup};
-use super::keys::STATIC_KEY_ADVICE;
-use super::report::{Coverage, StoreReport};
+use crate::checklist::{Outcome, advice};
+use crate::counts::{BucketScan, ObjectGroup};
+use crate::inspection::{BucketRule, Gap, KmsStatus, ObjectState, Obstacle};
+use crate::keys::STATIC_KEY_ADVICE;
+use crate::report::{Coverage, StoreReport};
 
 /// Advice for unreadable objects whose cause is unknown.
 const FIND_CAUSE: &str = "run 'kes diagnose', which shows the requests that the cluster refuses. \
@@ -20,7 +20,7 @@ const FIND_CAUSE: &str = "run 'kes diagnose', which shows the requests that the 
                           'Unreadable objects' in repair/stores.md";
 
 /// Checks whether each bucket has an encryption rule.
-pub(super) fn check_rules(report: &StoreReport) -> Outcome {
+pub(crate) fn check_rules(report: &StoreReport) -> Outcome {
     if let Some(gap) = &report.settings.bucket_gap {
         return Outcome::not_checked("any bucket", gap);
     }
@@ -70,7 +70,7 @@ fn missing_rule_failure(report: &StoreReport, bucket: &str) -> Outcome {
 }
 
 /// Checks the objects of all buckets.
-pub(super) fn check_objects(report: &StoreReport) -> Outcome {
+pub(crate) fn check_objects(report: &StoreReport) -> Outcome {
     let buckets = report.buckets.iter().map(|bucket| {
         let outcome = check_listing(report, bucket).and(check_read_objects(report, bucket));
         with_bucket(&bucket.name, outcome)

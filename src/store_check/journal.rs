@@ -12,50 +12,50 @@ use std::path::{Path, PathBuf};
 use keswick_base::os::files::{FileError, failed};
 use keswick_base::os::output_file::{self, PRIVATE};
 use keswick_base::os::system;
-use keswick_providers::aws::inspection::{ObjectState, PageMarker};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::counts::Problem;
-use crate::failure::Failure;
+use crate::counts::Problem;
+use crate::error::CheckError;
+use crate::inspection::{ObjectState, PageMarker};
 
 /// Maximum size of a line that is read. It suffices for a page with the longest names.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// The first line of the file.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ScanHeader {
+pub(crate) struct ScanHeader {
     /// URL of the store, with the bucket and the prefix.
-    pub(super) scanned: String,
+    pub(crate) scanned: String,
     /// Whether the scan also reads the content of objects in remote tiers (`--read-tiers`).
-    pub(super) reads_tiers: bool,
+    pub(crate) reads_tiers: bool,
     /// Start of the first run, in RFC 3339 format.
-    pub(super) began_at: String,
+    pub(crate) began_at: String,
     /// For each key that the settings of the store name, the state of the key and of each version
     /// at the start of the first run. A key whose state could not be queried has no entry.
-    pub(super) keys: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) keys: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The results of one page of a listing.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct PageRecord {
-    pub(super) bucket: String,
+pub(crate) struct PageRecord {
+    pub(crate) bucket: String,
     /// Start of the next page, or `None` on the last page.
-    pub(super) next: Option<PageMarker>,
+    pub(crate) next: Option<PageMarker>,
     /// Number of healthy objects in each state.
-    pub(super) sound: Vec<(ObjectState, u64)>,
-    pub(super) problems: Vec<Problem>,
+    pub(crate) sound: Vec<(ObjectState, u64)>,
+    pub(crate) problems: Vec<Problem>,
 }
 
 /// The open file of `--resume`. No other scan can use it at the same time.
-pub(super) struct Journal {
+pub(crate) struct Journal {
     path: PathBuf,
     file: File,
 }
 
 impl Journal {
     /// Opens or creates the file, and changes nothing in it.
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, CheckError> {
         let open = || {
             if output_file::exists(path)? {
                 // Fail unless the path is a regular file.
@@ -82,11 +82,11 @@ impl Journal {
     ///
     /// Returns `None` for a new file, which gets the header `current`. Fails if the results in the
     /// file don't hold for the scan `current`.
-    pub(super) fn replay(
+    pub(crate) fn replay(
         &mut self,
         current: &ScanHeader,
         mut apply: impl FnMut(PageRecord) -> Result<(), FileError>,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<String>, CheckError> {
         let size = self
             .file
             .metadata()
@@ -121,7 +121,7 @@ impl Journal {
         Ok(Some(header.began_at))
     }
 
-    pub(super) fn append(&mut self, record: &impl Serialize) -> Result<(), FileError> {
+    pub(crate) fn append(&mut self, record: &impl Serialize) -> Result<(), FileError> {
         serde_json::to_string(record)
             .map_err(io::Error::from)
             .and_then(|line| self.file.write_all(format!("{line}\n").as_bytes()))
@@ -129,13 +129,13 @@ impl Journal {
     }
 
     /// Deletes the file of a scan that has ended, so that no later scan reports its results.
-    pub(super) fn remove(self) -> Result<(), FileError> {
+    pub(crate) fn remove(self) -> Result<(), FileError> {
         drop(self.file);
         fs::remove_file(&self.path).map_err(failed("remove", &self.path))
     }
 
-    fn refusal(&self, problem: &str) -> Failure {
-        Failure::Refused(format!("--resume: {} {problem}", self.path.display()))
+    fn refusal(&self, problem: &str) -> CheckError {
+        CheckError::Refused(format!("--resume: {} {problem}", self.path.display()))
     }
 }
 

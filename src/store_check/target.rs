@@ -6,27 +6,30 @@
 use keswick_base::secret::SecretString;
 use keswick_http_client::Roots;
 use keswick_providers::aws::StaticCredentials;
-use keswick_providers::aws::inspection::StoreAccess;
 
-use super::mc::{self, Variables, is_complete, store_flag_error};
-use crate::failure::Failure;
+use crate::error::{CheckError, store_flag_error};
+use crate::inspection::StoreAccess;
+use crate::mc::{self, Variables, is_complete};
 
 /// Region for signatures, unless a variable or the store names another one.
 const DEFAULT_REGION: &str = "us-east-1";
 
 /// The part of a store that is examined.
-pub(super) struct Scope {
+pub(crate) struct Scope {
     /// Name of the store in the `mc` commands that findings suggest. It is the placeholder `ALIAS`
     /// if the user gave a URL.
-    pub(super) alias: String,
+    pub(crate) alias: String,
     /// The only bucket, or `None` for all of them.
-    pub(super) bucket: Option<String>,
+    pub(crate) bucket: Option<String>,
     /// Start of the objects' names. It is empty for all objects.
-    pub(super) prefix: String,
+    pub(crate) prefix: String,
 }
 
 /// Parses `ALIAS`, `s3://` or a URL, each followed by an optional bucket and prefix.
-pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess, Scope), Failure> {
+pub(crate) fn parse(
+    text: &str,
+    variables: Variables<'_>,
+) -> Result<(StoreAccess, Scope), CheckError> {
     // Treat an empty variable as unset.
     let variable = |name: &str| variables(name).filter(|value| !value.is_empty());
     let split = |text: &'_ str| {
@@ -75,7 +78,7 @@ pub(super) fn parse(text: &str, variables: Variables<'_>) -> Result<(StoreAccess
 fn access_from_aws_variables(
     endpoint: String,
     variable: Variables<'_>,
-) -> Result<StoreAccess, Failure> {
+) -> Result<StoreAccess, CheckError> {
     let secret = |name| SecretString::new(variable(name).unwrap_or_default());
     let credentials = StaticCredentials {
         access_key: secret("AWS_ACCESS_KEY_ID"),
@@ -98,7 +101,7 @@ fn access_from_aws_variables(
     })
 }
 
-fn access_from_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, Failure> {
+fn access_from_alias(alias: &str, variable: Variables<'_>) -> Result<StoreAccess, CheckError> {
     let is_name_char = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
     if alias.is_empty() || !alias.chars().all(is_name_char) {
         return Err(store_flag_error(

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_client::Client;
 use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
-use keswick_providers::aws::inspection::{BucketRule, Gap, InspectedStore, KeyServer, KmsStatus};
 
-use super::log::{self, Logs};
-use super::target::Scope;
-use crate::diagnose::args::DiagnoseArgs;
+use crate::inspection::{BucketRule, Gap, InspectedStore, KeyServer, KmsStatus};
+use crate::log::{self, Logs};
+use crate::options::Options;
+use crate::target::Scope;
 
 /// The result of letting MinIO try one of its keys.
-pub(super) enum KeyTest {
+pub(crate) enum KeyTest {
     Usable,
     /// MinIO can't use the key, for this reason.
     Unusable(String),
@@ -35,32 +35,31 @@ impl KeyTest {
 }
 
 /// The settings of a store.
-pub(super) struct StoreSettings {
+pub(crate) struct StoreSettings {
     /// What the store reports about its key server (KMS).
-    pub(super) kms: Result<KmsStatus, Gap>,
+    pub(crate) kms: Result<KmsStatus, Gap>,
     /// MinIO's logs, or `None` if the user skips them or no key server is known.
-    pub(super) logs: Option<Logs>,
+    pub(crate) logs: Option<Logs>,
     /// Why the buckets are unknown, if they are.
-    pub(super) bucket_gap: Option<Gap>,
+    pub(crate) bucket_gap: Option<Gap>,
     /// The rule of each bucket, by the name of the bucket.
-    pub(super) rules: BTreeMap<String, Result<BucketRule, Gap>>,
+    pub(crate) rules: BTreeMap<String, Result<BucketRule, Gap>>,
     /// Test result for MinIO's default key, and for each key of a rule.
-    pub(super) key_tests: BTreeMap<String, KeyTest>,
+    pub(crate) key_tests: BTreeMap<String, KeyTest>,
     /// Limits how many key tests, buckets and reads with new keys start each second.
-    pub(super) throttle: KeystoreThrottle,
+    pub(crate) throttle: KeystoreThrottle,
 }
 
 impl StoreSettings {
     /// Reads the rules of the buckets in `scope`. Also reads the log of a MinIO with a key server,
     /// and lets it try its keys.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         store: &InspectedStore,
         client: &Client,
         scope: &Scope,
         kms: Result<KmsStatus, Gap>,
-        args: &DiagnoseArgs,
+        options: &Options<'_>,
     ) -> Self {
-        let parallel = usize::from(args.parallel);
         let buckets = match &scope.bucket {
             Some(name) => Ok(vec![name.clone()]),
             None => store.buckets().await,
@@ -70,13 +69,13 @@ impl StoreSettings {
 
         let has_kms = matches!(kms, Ok(KmsStatus::Configured(_)));
         let logs = async {
-            if has_kms && !args.skip_log {
+            if has_kms && !options.skip_log {
                 Some(log::read(store).await)
             } else {
                 None
             }
         };
-        let (rules, logs) = tokio::join!(rules.buffer_unordered(parallel).collect(), logs);
+        let (rules, logs) = tokio::join!(rules.buffer_unordered(options.parallel).collect(), logs);
 
         let mut settings = Self {
             kms,
@@ -88,7 +87,7 @@ impl StoreSettings {
         };
         if has_kms {
             // Each object can name a key of its own.
-            let key_count = if args.all_objects {
+            let key_count = if options.all_objects {
                 usize::MAX
             } else {
                 settings.keys().len()
@@ -98,7 +97,7 @@ impl StoreSettings {
             settings.key_tests = stream::iter(settings.keys().into_keys())
                 .then(|name| throttle.wait().map(move |()| name))
                 .map(|name| async move { (name.to_owned(), KeyTest::run(store, name).await) })
-                .buffer_unordered(parallel)
+                .buffer_unordered(options.parallel)
                 .collect()
                 .await;
         }
@@ -106,19 +105,19 @@ impl StoreSettings {
     }
 
     /// Returns MinIO's key server, or `None` if the store has not described one.
-    pub(super) fn key_server(&self) -> Option<&KeyServer> {
+    pub(crate) fn key_server(&self) -> Option<&KeyServer> {
         match &self.kms {
             Ok(KmsStatus::Configured(server)) => Some(server),
             _ => None,
         }
     }
 
-    pub(super) fn default_key(&self) -> Option<&str> {
+    pub(crate) fn default_key(&self) -> Option<&str> {
         self.key_server().map(|server| &*server.default_key)
     }
 
     /// Returns a key that MinIO has used successfully, preferably its default key.
-    pub(super) fn working_key(&self) -> Option<&str> {
+    pub(crate) fn working_key(&self) -> Option<&str> {
         let others = self.key_tests.keys().map(String::as_str);
         self.default_key()
             .into_iter()
@@ -128,19 +127,19 @@ impl StoreSettings {
 
     /// Returns whether MinIO reaches no key server, so that its errors say nothing about its keys.
     /// A successful test of a key overrides a status that reports the key server as offline.
-    pub(super) fn is_kms_down(&self) -> bool {
+    pub(crate) fn is_kms_down(&self) -> bool {
         is_offline(&self.kms) && self.working_key().is_none()
     }
 
     /// Returns whether the store may use keys that [`Self::keys`] lacks.
-    pub(super) fn may_have_unknown_keys(&self) -> bool {
+    pub(crate) fn may_have_unknown_keys(&self) -> bool {
         matches!(self.kms, Err(_) | Ok(KmsStatus::Failing(_)))
             || self.bucket_gap.is_some()
             || self.rules.values().any(Result::is_err)
     }
 
     /// Returns the default key and the keys of the rules, each with a description of its purpose.
-    pub(super) fn keys(&self) -> BTreeMap<&str, String> {
+    pub(crate) fn keys(&self) -> BTreeMap<&str, String> {
         let rule_keys = self.rules.iter().filter_map(|(bucket, rule)| match rule {
             Ok(BucketRule::Key(name)) => Some((&**name, format!("the key of the bucket {bucket}"))),
             _ => None,
@@ -154,7 +153,7 @@ impl StoreSettings {
 }
 
 /// Returns whether MinIO reports that no address of its key server responds to a status request.
-pub(super) fn is_offline(kms: &Result<KmsStatus, Gap>) -> bool {
+pub(crate) fn is_offline(kms: &Result<KmsStatus, Gap>) -> bool {
     match kms {
         Ok(KmsStatus::Configured(KeyServer { endpoints, .. })) => {
             !endpoints.is_empty() && !endpoints.values().any(|is_online| *is_online)

@@ -17,18 +17,18 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_base::os::files::FileError;
 use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
-use keswick_providers::aws::inspection::{
+use tokio::time::Instant;
+
+use crate::counts::{BucketScan, Problem, is_problem};
+use crate::inspection::{
     Gap, InspectedStore, ObjectReading, ObjectState, ObjectVersion, Obstacle, PageMarker,
     VersionPage,
 };
-use tokio::time::Instant;
-
-use super::counts::{BucketScan, Problem, is_problem};
-use super::journal::{Journal, PageRecord};
-use super::outages::{Outages, is_rejection};
-use super::problem_file::ProblemFile;
-use super::settings::StoreSettings;
-use crate::diagnose::args::DiagnoseArgs;
+use crate::journal::{Journal, PageRecord};
+use crate::options::Options;
+use crate::outages::{Outages, is_rejection};
+use crate::problem_file::ProblemFile;
+use crate::settings::StoreSettings;
 
 /// Number of entries in a page of a listing.
 const PAGE_ENTRIES: usize = 1000;
@@ -53,7 +53,7 @@ const PROBE_DELAY: Duration = Duration::from_secs(1);
 const REAL_FAILURES_MAX: u8 = 2;
 
 /// Why reading has stopped early.
-pub(super) enum Stop {
+pub(crate) enum Stop {
     /// The store is unavailable, and the time to wait for it is over.
     Outage(Gap),
     /// The file of `--out` or of `--resume` can't be written.
@@ -136,7 +136,7 @@ impl SampleSearch {
 }
 
 /// Reads objects. Its results stay valid if the work is cancelled.
-pub(super) struct Scanner<'a> {
+pub(crate) struct Scanner<'a> {
     store: &'a InspectedStore,
     prefix: &'a str,
     parallel: usize,
@@ -152,20 +152,20 @@ pub(super) struct Scanner<'a> {
     /// Size of the next page, unless an object names a new key before.
     page_entries: Cell<usize>,
     /// The buckets, sorted by name.
-    pub(super) buckets: Vec<RefCell<BucketScan>>,
+    pub(crate) buckets: Vec<RefCell<BucketScan>>,
     /// Number of objects that have been read so far.
-    pub(super) progress: Cell<u64>,
+    pub(crate) progress: Cell<u64>,
     /// Receives each object that has a problem.
-    pub(super) problem_file: Option<RefCell<ProblemFile>>,
+    pub(crate) problem_file: Option<RefCell<ProblemFile>>,
 }
 
 impl<'a> Scanner<'a> {
     /// Prepares to read the objects whose names start with `prefix`, in the buckets of `settings`.
-    pub(super) fn new(
+    pub(crate) fn new(
         store: &'a InspectedStore,
         settings: &StoreSettings,
         prefix: &'a str,
-        args: &DiagnoseArgs,
+        options: &Options<'_>,
         problem_file: Option<ProblemFile>,
     ) -> Self {
         let buckets = settings.rules.keys().map(|name| BucketScan {
@@ -175,9 +175,9 @@ impl<'a> Scanner<'a> {
         Self {
             store,
             prefix,
-            parallel: args.parallel.into(),
-            reads_tiers: args.read_tiers,
-            outages: Outages::new(store, settings, args.all_objects),
+            parallel: options.parallel,
+            reads_tiers: options.read_tiers,
+            outages: Outages::new(store, settings, options),
             throttle: settings.throttle,
             seen_keys: RefCell::default(),
             awaited_keys: Cell::new(0),
@@ -190,7 +190,7 @@ impl<'a> Scanner<'a> {
 
     /// Counts the results of a page that an earlier run has read, and moves the start of the
     /// bucket's listing past that page. Ignores a page whose bucket no longer exists.
-    pub(super) fn adopt(&self, page: PageRecord) -> Result<(), FileError> {
+    pub(crate) fn adopt(&self, page: PageRecord) -> Result<(), FileError> {
         let by_name = |bucket: &RefCell<BucketScan>| bucket.borrow().name.cmp(&page.bucket);
         let Ok(index) = self.buckets.binary_search_by(by_name) else {
             return Ok(());
@@ -212,7 +212,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads a few objects of each bucket. An outage ends only the work on the affected bucket.
-    pub(super) async fn read_samples(&self) -> Result<(), Stop> {
+    pub(crate) async fn read_samples(&self) -> Result<(), Stop> {
         let samples = stream::iter(&self.buckets)
             .then(|bucket| self.throttle.wait().map(move |()| bucket))
             .map(|bucket| async move { (bucket, self.read_sample(bucket).await) });
@@ -271,7 +271,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads every version of every object that no earlier run has read. Appends each finished page
     /// to `journal`.
-    pub(super) async fn read_all(&self, mut journal: Option<&mut Journal>) -> Result<(), Stop> {
+    pub(crate) async fn read_all(&self, mut journal: Option<&mut Journal>) -> Result<(), Stop> {
         for bucket in &self.buckets {
             if !bucket.borrow().has_ended {
                 self.throttle.wait().await;

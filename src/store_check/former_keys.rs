@@ -16,20 +16,20 @@ use std::time::Duration;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
+use keswick_deployment::unchecked::Notice;
 use keswick_diagnosis::{Finding, Severity};
 use keswick_wire::key::{KeyDescription, KeyState};
 use tokio::time::timeout;
 
-use super::checklist::Outcome;
-use super::settings::StoreSettings;
-use crate::unchecked::print_notice;
+use crate::checklist::Outcome;
+use crate::settings::StoreSettings;
 
 /// Timeout of the search, which takes one request for each key of the cluster.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of the search.
 #[derive(Default)]
-pub(super) struct FormerKeys {
+pub(crate) struct FormerKeys {
     disabled: Vec<String>,
     removed: Vec<String>,
     /// Why the search has ended early, if it has.
@@ -39,10 +39,14 @@ pub(super) struct FormerKeys {
 impl FormerKeys {
     /// Searches among the cluster's keys that the store doesn't currently use, according to its
     /// `settings`. Finds none for a store without a default key.
-    pub(super) async fn find(client: &Client, settings: &StoreSettings) -> Self {
+    pub(crate) async fn find(
+        client: &Client,
+        settings: &StoreSettings,
+        notify: fn(Notice),
+    ) -> Self {
         let mut keys = Self::default();
         if let Some(default_key) = settings.default_key() {
-            let search = keys.search(client, settings, default_key);
+            let search = keys.search(client, settings, default_key, notify);
             keys.gap = match timeout(SEARCH_TIMEOUT, search).await {
                 Ok(result) => result.err().map(|error| error.to_string()),
                 Err(_) => Some("timed out".to_owned()),
@@ -58,6 +62,7 @@ impl FormerKeys {
         client: &Client,
         settings: &StoreSettings,
         default_key: &str,
+        notify: fn(Notice),
     ) -> Result<(), ClientError> {
         let current_keys = settings.keys();
         let mut names = client.list_keys("*").await?;
@@ -73,9 +78,9 @@ impl FormerKeys {
                 continue;
             }
 
-            // This call prints a warning for a key that a store may need, and returns `true`. It
+            // This call warns of a key that a store may need, and returns `true`. It
             // also returns `true` if the lookup has failed or timed out.
-            let may_be_needed_by_a_store = default_keys.warn_if_store_may_need(&name, print_notice);
+            let may_be_needed_by_a_store = default_keys.warn_if_store_may_need(&name, notify);
             if may_be_needed_by_a_store {
                 self.disabled.push(name);
             }
@@ -100,7 +105,7 @@ impl FormerKeys {
     }
 
     /// Reports the keys that were found. They are only warnings, because they are guesses.
-    pub(super) fn outcome(&self) -> Outcome {
+    pub(crate) fn outcome(&self) -> Outcome {
         let disabled = self
             .disabled
             .iter()
@@ -172,8 +177,8 @@ fn is_named_as_default(name: &str, current: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::StoreReport;
     use super::*;
+    use crate::report::StoreReport;
 
     #[test]
     fn a_former_default_key_fails_the_check_before_the_restart() {

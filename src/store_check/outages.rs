@@ -12,13 +12,12 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use keswick_providers::aws::inspection::{
-    Gap, InspectedStore, ObjectState, ObjectVersion, Obstacle,
-};
+use keswick_deployment::unchecked::Notice;
 use tokio::time::{Instant, sleep};
 
-use super::settings::{StoreSettings, is_offline};
-use crate::terminal::output::print_note;
+use crate::inspection::{Gap, InspectedStore, ObjectState, ObjectVersion, Obstacle};
+use crate::options::Options;
+use crate::settings::{StoreSettings, is_offline};
 
 /// How long a scan of all objects waits for one outage to end.
 const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
@@ -31,7 +30,7 @@ const SILENT_OVERLOAD: Duration = Duration::from_secs(10);
 
 /// Number of probes that must succeed at the same time. A load balancer sends them to different
 /// servers, of which only one may have lost its sidecar.
-pub(super) const PARALLEL_PROBES: usize = 8;
+pub(crate) const PARALLEL_PROBES: usize = 8;
 
 /// How a probe learns whether the store reaches its key server.
 enum KeyProbe {
@@ -50,10 +49,11 @@ struct OutageTimer {
     since: Cell<Option<Instant>>,
     /// Whether the user has been notified of the current outage.
     is_reported: Cell<bool>,
+    notify: fn(Notice),
 }
 
 /// Probes the store after failures, and waits while it is unavailable.
-pub(super) struct Outages<'a> {
+pub(crate) struct Outages<'a> {
     store: &'a InspectedStore,
     key_probe: KeyProbe,
     /// Bucket and version of the latest encrypted object that the store has read.
@@ -62,32 +62,39 @@ pub(super) struct Outages<'a> {
 }
 
 impl<'a> Outages<'a> {
-    /// Prepares the probes. The scan waits for an outage only with `may_wait`, and not if the key
-    /// server is down from the start.
-    pub(super) fn new(store: &'a InspectedStore, settings: &StoreSettings, may_wait: bool) -> Self {
+    /// Prepares the probes. The scan waits for an outage only if it reads all objects, and not if
+    /// the key server is down from the start.
+    pub(crate) fn new(
+        store: &'a InspectedStore,
+        settings: &StoreSettings,
+        options: &Options<'_>,
+    ) -> Self {
         let key_probe = match settings.working_key() {
             Some(name) => KeyProbe::Key(name.to_owned()),
             None if settings.key_server().is_some() || settings.is_kms_down() => KeyProbe::Status,
             None => KeyProbe::Object,
         };
-        let waits = may_wait && !settings.is_kms_down();
+        let waits = options.all_objects && !settings.is_kms_down();
 
         Self {
             store,
             key_probe,
             readable: RefCell::new(None),
-            timer: OutageTimer::new(if waits { OUTAGE_MAX } else { Duration::ZERO }),
+            timer: OutageTimer::new(
+                if waits { OUTAGE_MAX } else { Duration::ZERO },
+                options.notify,
+            ),
         }
     }
 
     /// Records that a request has a final result, so that a later outage gets the full time limit.
-    pub(super) fn record_progress(&self) {
+    pub(crate) fn record_progress(&self) {
         self.timer.reset();
     }
 
     /// Records an encrypted object that the store has read, for later probes. Ignores empty objects
     /// and those in a remote tier, because a probe reads no content from them.
-    pub(super) fn record_readable(&self, bucket: &str, version: &ObjectVersion) {
+    pub(crate) fn record_readable(&self, bucket: &str, version: &ObjectVersion) {
         if !version.is_remote && !version.is_empty {
             self.readable
                 .replace(Some((bucket.to_owned(), version.clone())));
@@ -99,7 +106,7 @@ impl<'a> Outages<'a> {
     ///
     /// `rejection` is set if one of the failed requests was turned away (see [`is_rejection`]). In
     /// that case, the first probe is delayed, to give the store time to recover.
-    pub(super) async fn wait(&self, bucket: &str, rejection: Option<&Gap>) -> Result<bool, Gap> {
+    pub(crate) async fn wait(&self, bucket: &str, rejection: Option<&Gap>) -> Result<bool, Gap> {
         if let Some(gap) = rejection {
             self.timer.pause(gap).await?;
         }
@@ -186,13 +193,14 @@ impl<'a> Outages<'a> {
 }
 
 /// Returns whether `gap` means that the request was turned away without an attempt to serve it.
-pub(super) fn is_rejection(gap: &Gap) -> bool {
+pub(crate) fn is_rejection(gap: &Gap) -> bool {
     matches!(gap.obstacle, Obstacle::Overload | Obstacle::NotSent)
 }
 
 impl OutageTimer {
-    fn new(limit: Duration) -> Self {
+    fn new(limit: Duration, notify: fn(Notice)) -> Self {
         Self {
+            notify,
             limit,
             since: Cell::new(None),
             is_reported: Cell::new(false),
@@ -217,10 +225,10 @@ impl OutageTimer {
         // `replace` also marks the outage as reported, so that the note appears only once.
         if is_notable && !self.is_reported.replace(true) {
             let minutes = self.limit.as_secs() / 60;
-            print_note(&format!(
+            (self.notify)(Notice::Note(format!(
                 "waiting up to {minutes} minutes for the store: {}",
                 gap.cause
-            ));
+            )));
         }
 
         sleep(PROBE_INTERVAL).await;
@@ -236,7 +244,7 @@ mod tests {
     async fn each_outage_is_awaited_up_to_the_limit() {
         let gap = Gap::new(Obstacle::Unreachable, "down");
         for limit in [Duration::ZERO, OUTAGE_MAX] {
-            let timer = OutageTimer::new(limit);
+            let timer = OutageTimer::new(limit, drop);
             for _outage in 0..2 {
                 let start = Instant::now();
                 while timer.pause(&gap).await.is_ok() {}

@@ -1,23 +1,22 @@
 //! Describes a *gap* in a diagnosis: why something about the object store could not be checked.
 
 use keswick_http_client::RemoteError;
+use keswick_providers::aws::s3::malformed;
 use serde::{Deserialize, Serialize};
-
-use crate::aws::s3::malformed;
 
 /// The reason why something could not be checked.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Gap {
+pub(crate) struct Gap {
     /// Class of the cause, which determines the advice and whether to retry.
-    pub obstacle: Obstacle,
+    pub(crate) obstacle: Obstacle,
     /// Description of the cause. It may contain text from the store.
-    pub cause: String,
+    pub(crate) cause: String,
 }
 
 /// A class of causes that have the same remedy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Obstacle {
+pub(crate) enum Obstacle {
     /// The store has not responded.
     Unreachable,
     /// The request was not sent, because the store has not responded to the previous ones.
@@ -60,7 +59,7 @@ pub enum Obstacle {
 
 impl Gap {
     /// Creates a gap with the description `cause`.
-    pub fn new(obstacle: Obstacle, cause: impl Into<String>) -> Self {
+    pub(crate) fn new(obstacle: Obstacle, cause: impl Into<String>) -> Self {
         Self {
             obstacle,
             cause: cause.into(),
@@ -73,7 +72,7 @@ impl Gap {
     }
 
     /// Returns whether the cause is transient, so that a later attempt may succeed.
-    pub fn is_temporary(&self) -> bool {
+    pub(crate) fn is_temporary(&self) -> bool {
         matches!(
             self.obstacle,
             Obstacle::Unreachable

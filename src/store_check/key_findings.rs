@@ -8,16 +8,16 @@
 use keswick_client::ClientError;
 use keswick_diagnosis::Finding;
 use keswick_diagnosis::Severity::{Critical, Warning};
-use keswick_providers::aws::inspection::KmsStatus;
 use keswick_wire::key::{KeyDescription, KeyState, KeyVersionDescription};
 
-use super::checklist::Outcome;
-use super::keys::{ClusterKey, addition_of_removed_key, repair_of_version};
-use super::report::StoreReport;
-use super::settings::KeyTest;
+use crate::checklist::Outcome;
+use crate::inspection::KmsStatus;
+use crate::keys::{ClusterKey, addition_of_removed_key, repair_of_version};
+use crate::report::StoreReport;
+use crate::settings::KeyTest;
 
 /// Checks whether MinIO can use each key.
-pub(super) fn check_store_can_use_keys(report: &StoreReport) -> Outcome {
+pub(crate) fn check_store_can_use_keys(report: &StoreReport) -> Outcome {
     let settings = &report.settings;
     match settings.kms {
         Ok(KmsStatus::OtherStore | KmsStatus::NotConfigured) => return Outcome::not_applicable(),
@@ -42,7 +42,7 @@ pub(super) fn check_store_can_use_keys(report: &StoreReport) -> Outcome {
 }
 
 /// Checks whether the cluster has each key.
-pub(super) fn check_cluster_has_keys(report: &StoreReport) -> Outcome {
+pub(crate) fn check_cluster_has_keys(report: &StoreReport) -> Outcome {
     check_each_key(report, |name, purpose| {
         let Some(cluster_key) = report.cluster_keys.get(name) else {
             return Outcome::blocked();

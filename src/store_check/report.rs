@@ -4,17 +4,16 @@
 
 use std::collections::BTreeMap;
 
-use keswick_providers::aws::inspection::Gap;
-
-use super::counts::BucketScan;
-use super::former_keys::FormerKeys;
-use super::keys::ClusterKey;
-use super::settings::StoreSettings;
-use super::target::Scope;
+use crate::counts::BucketScan;
+use crate::former_keys::FormerKeys;
+use crate::inspection::Gap;
+use crate::keys::ClusterKey;
+use crate::settings::StoreSettings;
+use crate::target::Scope;
 
 /// How many of the objects were read.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Coverage {
+pub(crate) enum Coverage {
     /// A few objects of each bucket were read.
     Sample,
     /// The scan of all objects has run to its end. A bucket may still have a gap.
@@ -26,31 +25,31 @@ pub(super) enum Coverage {
 }
 
 /// Everything that is known about a store.
-pub(super) struct StoreReport {
+pub(crate) struct StoreReport {
     /// URL of the store.
-    pub(super) address: String,
+    pub(crate) address: String,
     /// Whether the store's certificate was accepted without verification.
-    pub(super) is_unverified: bool,
-    pub(super) scope: Scope,
-    pub(super) settings: StoreSettings,
-    pub(super) buckets: Vec<BucketScan>,
-    pub(super) coverage: Coverage,
+    pub(crate) is_unverified: bool,
+    pub(crate) scope: Scope,
+    pub(crate) settings: StoreSettings,
+    pub(crate) buckets: Vec<BucketScan>,
+    pub(crate) coverage: Coverage,
     /// Whether the scan keeps its progress in the file of `--resume`.
-    pub(super) is_resumable: bool,
+    pub(crate) is_resumable: bool,
     /// When the first run began, in RFC 3339 format. It is `None` unless this run continues a scan.
-    pub(super) continued_from: Option<String>,
+    pub(crate) continued_from: Option<String>,
     /// The encryption keys that the store's settings or its unreadable objects name, with their
     /// state in the cluster.
-    pub(super) cluster_keys: BTreeMap<String, ClusterKey>,
+    pub(crate) cluster_keys: BTreeMap<String, ClusterKey>,
     /// Disabled and removed keys that may once have been MinIO's default key.
-    pub(super) former_keys: FormerKeys,
+    pub(crate) former_keys: FormerKeys,
     /// Whether the key server can protect keys against removal.
-    pub(super) can_protect_keys: bool,
+    pub(crate) can_protect_keys: bool,
 }
 
 impl StoreReport {
     /// Returns whether a later run may read objects that this scan has not reached.
-    pub(super) fn is_unfinished(&self) -> bool {
+    pub(crate) fn is_unfinished(&self) -> bool {
         let has_temporary_gap = self
             .buckets
             .iter()
@@ -62,7 +61,7 @@ impl StoreReport {
 
     /// Returns the steps that make old objects of `key` readable, or `None` if the key is unknown
     /// or the cluster shows no problem with it.
-    pub(super) fn repair_of_objects(&self, key: Option<&str>) -> Option<String> {
+    pub(crate) fn repair_of_objects(&self, key: Option<&str>) -> Option<String> {
         self.cluster_keys.get(key?)?.repair_of_objects(key?)
     }
 }
@@ -70,8 +69,8 @@ impl StoreReport {
 #[cfg(test)]
 impl StoreReport {
     /// Returns the report about a MinIO without faults or buckets, whose log was skipped.
-    pub(super) fn of_healthy_minio() -> Self {
-        use keswick_providers::aws::inspection::{KeyServer, KmsStatus};
+    pub(crate) fn of_healthy_minio() -> Self {
+        use crate::inspection::{KeyServer, KmsStatus};
 
         use super::settings::KeyTest;
         use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;

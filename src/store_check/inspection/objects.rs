@@ -11,10 +11,10 @@ use std::time::Duration;
 use http::header::ETAG;
 use http::{HeaderName, Method};
 use keswick_http_client::{RemoteError, RemoteResponse, Request};
+use keswick_providers::aws::s3::{ENCRYPTION, ENCRYPTION_KEY, encode, header, key_name};
 use serde::{Deserialize, Serialize};
 
 use super::{Gap, InspectedStore, ObjectVersion, Obstacle, StoreError};
-use crate::aws::s3::{ENCRYPTION, ENCRYPTION_KEY, encode, header, key_name};
 
 /// Maximum number of bytes that are read of a response. This is enough for an error body.
 const RESPONSE_BYTES: usize = 16 << 10;
@@ -38,11 +38,11 @@ const REPLICATION_STATUS: HeaderName = HeaderName::from_static("x-amz-replicatio
 
 /// What the read of one version of an object has shown.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ObjectReading {
+pub(crate) struct ObjectReading {
     /// Whether the object is encrypted and readable.
-    pub state: ObjectState,
+    pub(crate) state: ObjectState,
     /// Whether the store reports that it has failed to replicate the object.
-    pub has_failed_replication: bool,
+    pub(crate) has_failed_replication: bool,
 }
 
 impl From<ObjectState> for ObjectReading {
@@ -57,7 +57,7 @@ impl From<ObjectState> for ObjectReading {
 /// Whether an object is encrypted and readable.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ObjectState {
+pub(crate) enum ObjectState {
     /// The store has decrypted it, with this key if it names one.
     Encrypted(Option<String>),
     /// Only a client that sends the object's own key can read it.
@@ -80,7 +80,7 @@ pub enum ObjectState {
 impl InspectedStore {
     /// Reads the first byte of `version`. If that is in a remote tier and `reads_tiers` is false,
     /// reads only the headers. Returns `None` if the version was deleted in the meantime.
-    pub async fn read_object(
+    pub(crate) async fn read_object(
         &self,
         bucket: &str,
         version: &ObjectVersion,
@@ -206,7 +206,7 @@ impl InspectedStore {
 
     /// Returns the name of the key of `version`, or `None` if the store names none. MinIO names it
     /// even if it can't use that key.
-    pub async fn key_of(&self, bucket: &str, version: &ObjectVersion) -> Option<String> {
+    pub(crate) async fn key_of(&self, bucket: &str, version: &ObjectVersion) -> Option<String> {
         let request = Request::new(Method::HEAD, object_path(bucket, version).ok()?);
         let response = self.send(&Method::HEAD, request).await.ok()?;
         header(&response, &ENCRYPTION_KEY).map(key_name)

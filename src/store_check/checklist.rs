@@ -4,16 +4,15 @@
 //! A [`Gap`] is the reason why something could not be checked, and its [`Obstacle`] is the kind of
 //! that reason.
 
-use keswick_diagnosis::{Finding, Severity};
-use keswick_providers::aws::inspection::{Gap, Obstacle};
+use keswick_diagnosis::{Diagnosis, Finding, Severity};
 use serde::Serialize;
 
-use crate::diagnose::Diagnosis;
+use crate::inspection::{Gap, Obstacle};
 
 /// One part of the check.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Part {
+pub(crate) enum Part {
     /// The store responds.
     Connection,
     /// MinIO has a key server, and reaches it.
@@ -52,7 +51,7 @@ enum PartResult {
 }
 
 /// The result of a part or of one of its items, with the findings that explain it.
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     result: PartResult,
     findings: Vec<Finding>,
 }
@@ -65,25 +64,25 @@ impl Outcome {
         }
     }
 
-    pub(super) fn passed() -> Self {
+    pub(crate) fn passed() -> Self {
         Self::of(PartResult::Passed, None)
     }
 
-    pub(super) fn not_applicable() -> Self {
+    pub(crate) fn not_applicable() -> Self {
         Self::of(PartResult::NotApplicable, None)
     }
 
-    pub(super) fn failed(finding: Finding) -> Self {
+    pub(crate) fn failed(finding: Finding) -> Self {
         Self::of(PartResult::Failed, Some(finding))
     }
 
     /// Reports that `what` was not checked, with the advice for the cause in `gap`.
-    pub(super) fn not_checked(what: &str, gap: &Gap) -> Self {
+    pub(crate) fn not_checked(what: &str, gap: &Gap) -> Self {
         Self::not_checked_because(what, &gap.cause, advice(gap.obstacle))
     }
 
     /// Reports that `what` was not checked, for a `cause` that has its own `action`.
-    pub(super) fn not_checked_because(what: &str, cause: &str, action: impl Into<String>) -> Self {
+    pub(crate) fn not_checked_because(what: &str, cause: &str, action: impl Into<String>) -> Self {
         let message = format!("could not check {what}: {cause}");
         let finding = Finding::new(
             Severity::Warning,
@@ -95,35 +94,35 @@ impl Outcome {
     }
 
     /// Returns the outcome of a part that was not checked, for a cause that another part reports.
-    pub(super) fn blocked() -> Self {
+    pub(crate) fn blocked() -> Self {
         Self::of(PartResult::NotChecked, None)
     }
 
     /// Returns the outcome of a part that has failed, for a fault that another part reports.
-    pub(super) fn failed_elsewhere() -> Self {
+    pub(crate) fn failed_elsewhere() -> Self {
         Self::of(PartResult::Failed, None)
     }
 
     /// Adds a finding that doesn't change the result.
-    pub(super) fn with_note(mut self, code: &'static str, message: String, action: &str) -> Self {
+    pub(crate) fn with_note(mut self, code: &'static str, message: String, action: &str) -> Self {
         let note = Finding::new(Severity::Note, code, message, action.to_owned());
         self.findings.push(note);
         self
     }
 
     /// Applies `change` to each finding, to name its bucket, key or objects.
-    pub(super) fn edit_findings(mut self, change: impl Fn(&mut Finding)) -> Self {
+    pub(crate) fn edit_findings(mut self, change: impl Fn(&mut Finding)) -> Self {
         self.findings.iter_mut().for_each(change);
         self
     }
 
     /// Names `key` in each finding.
-    pub(super) fn with_key(self, key: Option<&str>) -> Self {
+    pub(crate) fn with_key(self, key: Option<&str>) -> Self {
         self.edit_findings(|finding| finding.keys.extend(key.map(str::to_owned)))
     }
 
     /// Combines the outcomes of two items of a part.
-    pub(super) fn and(mut self, other: Self) -> Self {
+    pub(crate) fn and(mut self, other: Self) -> Self {
         self.result = self.result.max(other.result);
         self.findings.extend(other.findings);
         self
@@ -145,7 +144,7 @@ struct Check {
 
 /// The results of all parts, and the verdict that follows from them.
 #[derive(Serialize)]
-pub(super) struct Checklist {
+pub(crate) struct Checklist {
     #[serde(flatten)]
     diagnosis: Diagnosis,
     checks: Vec<Check>,
@@ -153,7 +152,7 @@ pub(super) struct Checklist {
 
 impl Checklist {
     /// Calls `check_part` for the outcome of every part.
-    pub(super) fn new(check_part: impl Fn(Part) -> Outcome) -> Self {
+    pub(crate) fn new(check_part: impl Fn(Part) -> Outcome) -> Self {
         let mut checks = Vec::new();
         let mut findings = Vec::new();
         for part in PARTS {
@@ -173,13 +172,13 @@ impl Checklist {
         Self { diagnosis, checks }
     }
 
-    pub(super) fn diagnosis(&self) -> &Diagnosis {
+    pub(crate) fn diagnosis(&self) -> &Diagnosis {
         &self.diagnosis
     }
 }
 
 /// Returns the next step after `obstacle`.
-pub(super) fn advice(obstacle: Obstacle) -> &'static str {
+pub(crate) fn advice(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::Unreachable | Obstacle::NotSent => {
             "check the address of the store, and that it runs"
@@ -231,7 +230,7 @@ mod tests {
                 Part::Log => Outcome::passed().and(log()),
                 _ => Outcome::passed(),
             };
-            Checklist::new(check_part).diagnosis().result().is_ok()
+            Checklist::new(check_part).diagnosis().ok
         };
 
         assert!(passes(Outcome::not_applicable));

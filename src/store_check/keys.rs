@@ -14,36 +14,36 @@ use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyState, KeyVersionDescription};
 
 /// Advice that follows every repair of a key.
-pub(super) const RESTART_ADVICE: &str =
+pub(crate) const RESTART_ADVICE: &str =
     "Then restart the store; see 'After a repair, restart MinIO' in deploy/minio.md";
 
 /// Advice for a key version that the restore of an older snapshot has lost.
-pub(super) const MERGE_ADVICE: &str = "if a restore has lost a key version, try a newer \
+pub(crate) const MERGE_ADVICE: &str = "if a restore has lost a key version, try a newer \
                                        snapshot with 'kes cluster snapshot merge --dry-run FILE', \
                                        and then merge it";
 
 /// Advice for a key that the cluster has never had.
-pub(super) const STATIC_KEY_ADVICE: &str = "If MinIO has had a static key \
+pub(crate) const STATIC_KEY_ADVICE: &str = "If MinIO has had a static key \
                                             (MINIO_KMS_SECRET_KEY), import it; see 'If MinIO \
                                             started first' in deploy/from-static-key.md";
 
 /// What the cluster knows about a key.
-pub(super) struct ClusterKey {
+pub(crate) struct ClusterKey {
     /// The current key, `None` if there is none, or why that is unknown.
-    pub(super) current: Result<Option<KeyDescription>, ClientError>,
+    pub(crate) current: Result<Option<KeyDescription>, ClientError>,
     /// Whether a removed key of this name is known to be restorable.
-    pub(super) has_removed_key: bool,
+    pub(crate) has_removed_key: bool,
     /// Whether the current key was created after the removal of a restorable key of this name. The
     /// order matters, because a move of the keys to another keystore also leaves a removed key.
     /// That one is only a copy of the current key, and was removed after its creation.
-    pub(super) is_recreated: bool,
+    pub(crate) is_recreated: bool,
     /// Versions for which the cluster has recently refused requests, as far as it reports them.
     refused_versions: BTreeSet<u32>,
 }
 
 /// Queries the current and the removed keys with each of the `names`. An invalid name counts as a
 /// missing key, without a request.
-pub(super) async fn look_up(
+pub(crate) async fn look_up(
     client: &Client,
     names: BTreeSet<&str>,
 ) -> BTreeMap<String, ClusterKey> {
@@ -90,7 +90,7 @@ pub(super) async fn look_up(
 
 /// Records in `keys` the versions for which the cluster has refused requests. The objects
 /// themselves don't reveal which version they need.
-pub(super) async fn add_refused_versions(client: &Client, keys: &mut BTreeMap<String, ClusterKey>) {
+pub(crate) async fn add_refused_versions(client: &Client, keys: &mut BTreeMap<String, ClusterKey>) {
     if !keys.values().any(|key| matches!(key.current, Ok(Some(_)))) {
         return;
     }
@@ -149,7 +149,7 @@ impl ClusterKey {
 
     /// Returns the steps that make the key `name` usable, or `None` if the cluster shows no problem
     /// with the key.
-    pub(super) fn repair_of_key(&self, name: &str) -> Option<String> {
+    pub(crate) fn repair_of_key(&self, name: &str) -> Option<String> {
         let step = match self.current.as_ref().ok()? {
             Some(key) if key.state == KeyState::Disabled => format!("run 'kes key enable {name}'"),
             Some(_) => return None,
@@ -173,7 +173,7 @@ impl ClusterKey {
     /// With `--resume`, a scan of the objects continues an earlier run, whose results are invalid
     /// if the key has changed. A rotation is harmless, and only adds a string. Any other change
     /// replaces a string, which the scan notices.
-    pub(super) fn version_states(&self) -> Option<BTreeSet<String>> {
+    pub(crate) fn version_states(&self) -> Option<BTreeSet<String>> {
         let Some(key) = self.current.as_ref().ok()? else {
             return Some(BTreeSet::from(["missing".to_owned()]));
         };
@@ -194,7 +194,7 @@ impl ClusterKey {
 
     /// Returns the steps that make old objects of the key `name` readable, or `None` if the cluster
     /// shows no problem with the key.
-    pub(super) fn repair_of_objects(&self, name: &str) -> Option<String> {
+    pub(crate) fn repair_of_objects(&self, name: &str) -> Option<String> {
         if let Some(steps) = self.repair_of_key(name) {
             return Some(steps);
         }
@@ -219,7 +219,7 @@ impl ClusterKey {
 /// Returns the steps that restore the removed key `name` although a new key has taken its name.
 /// `kes key restore --add` merges the two, so that the current key also decrypts the ciphertexts of
 /// the removed key.
-pub(super) fn addition_of_removed_key(name: &str) -> String {
+pub(crate) fn addition_of_removed_key(name: &str) -> String {
     format!(
         "if the store has used the removed key of this name, run 'kes key restore --add {name}'. \
          That cannot be undone, so never add a compromised key. {RESTART_ADVICE}"
@@ -227,7 +227,7 @@ pub(super) fn addition_of_removed_key(name: &str) -> String {
 }
 
 /// Returns the steps that make `version` of the key `name` usable, or `None` if it is usable.
-pub(super) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> Option<String> {
+pub(crate) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> Option<String> {
     let number = version.version;
     let command = |verb| format!("'kes key version {verb} {name} {number}'");
     match version.state {
@@ -248,7 +248,7 @@ pub(super) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> 
 #[cfg(test)]
 impl ClusterKey {
     /// Returns an enabled key that is protected against removal.
-    pub(super) fn protected(name: &str, has_removed_key: bool) -> Self {
+    pub(crate) fn protected(name: &str, has_removed_key: bool) -> Self {
         Self {
             current: Ok(Some(KeyDescription {
                 name: name.to_owned(),

@@ -10,22 +10,20 @@
 
 use keswick_diagnosis::Severity::Critical;
 use keswick_diagnosis::{Finding, Severity};
-use keswick_providers::aws::inspection::{
-    Gap, KeyServer, KmsStatus, LOG_ENTRIES_MAX, TIERS_FAILURE,
-};
 
-use super::checklist::{Checklist, Outcome, Part, advice};
-use super::keys::{MERGE_ADVICE, RESTART_ADVICE, STATIC_KEY_ADVICE};
-use super::log::Logs;
-use super::report::StoreReport;
-use super::{bucket_findings, key_findings};
+use crate::checklist::{Checklist, Outcome, Part, advice};
+use crate::inspection::{Gap, KeyServer, KmsStatus, LOG_ENTRIES_MAX, TIERS_FAILURE};
+use crate::keys::{MERGE_ADVICE, RESTART_ADVICE, STATIC_KEY_ADVICE};
+use crate::log::Logs;
+use crate::report::StoreReport;
+use crate::{bucket_findings, key_findings};
 
 /// Advice for a log that the command can't check.
 const SEARCH_LOG: &str = "search what that server has logged since its start for 'Unable to \
                           initialize' and 'SYSTEM.bootstrap', and then add '--skip-log'";
 
 /// Returns the results for a store that has responded.
-pub(super) fn checklist(report: &StoreReport) -> Checklist {
+pub(crate) fn checklist(report: &StoreReport) -> Checklist {
     Checklist::new(|part| match part {
         Part::Connection => check_connection(report),
         Part::KeyServer => check_key_server(report),
@@ -40,7 +38,7 @@ pub(super) fn checklist(report: &StoreReport) -> Checklist {
 }
 
 /// Returns the results for a store that doesn't respond.
-pub(super) fn unreachable(gap: &Gap) -> Checklist {
+pub(crate) fn unreachable(gap: &Gap) -> Checklist {
     Checklist::new(|part| match part {
         Part::Connection => Outcome::failed(Finding::new(
             Critical,
@@ -233,7 +231,7 @@ fn check_logs_are_complete(logs: &Logs) -> Outcome {
 #[cfg(test)]
 impl StoreReport {
     /// Returns the findings other than notes, and asserts that the verdict agrees with them.
-    pub(super) fn problems(&self) -> Vec<Finding> {
+    pub(crate) fn problems(&self) -> Vec<Finding> {
         let checklist = checklist(self);
         let mut problems = checklist.diagnosis().findings.clone();
         problems.retain(|finding| finding.severity != Severity::Note);
@@ -244,10 +242,10 @@ impl StoreReport {
 
 #[cfg(test)]
 mod tests {
-    use keswick_providers::aws::inspection::{BucketRule, ObjectState};
+    use crate::inspection::{BucketRule, ObjectState};
 
-    use super::super::counts::BucketScan;
     use super::*;
+    use crate::counts::BucketScan;
 
     #[test]
     fn a_store_that_is_no_minio_passes_with_a_note() {
@@ -266,7 +264,7 @@ mod tests {
 
         let checklist = checklist(&report);
         let findings = &checklist.diagnosis().findings;
-        assert!(checklist.diagnosis().result().is_ok() && report.problems().is_empty());
+        assert!(checklist.diagnosis().ok && report.problems().is_empty());
         assert!(findings.iter().any(|note| note.code == "store_not_minio"));
     }
 

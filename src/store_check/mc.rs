@@ -17,13 +17,13 @@ use keswick_providers::aws::StaticCredentials;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use crate::failure::Failure;
+use crate::error::{CheckError, store_flag_error};
 
 /// The values that turn on a flag of `mc`.
 const TRUE_VALUES: [&str; 6] = ["1", "t", "T", "true", "True", "TRUE"];
 
 /// Returns the value of an environment variable, or `None` if it is unset.
-pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The URL of a store, and its credentials.
 type Login = (String, StaticCredentials);
@@ -45,7 +45,7 @@ struct McAlias {
 }
 
 /// Returns the URL and the credentials of `alias`, and the CA certificates that verify its store.
-pub(super) fn resolve(alias: &str, variable: Variables<'_>) -> Result<(Login, Roots), Failure> {
+pub(crate) fn resolve(alias: &str, variable: Variables<'_>) -> Result<(Login, Roots), CheckError> {
     let directories = directories(variable);
     let (login, mut authorities) = match from_variables(alias, variable)? {
         Some(login) => {
@@ -107,7 +107,7 @@ fn certificate_files(path: &Path) -> Vec<PathBuf> {
 /// Reads `MC_HOST_<alias>` from the environment, or else from the file in `MC_CONFIG_ENV_FILE`. In
 /// that file, the prefix `MC_HOST_` is optional, and the last matching line counts. Returns `None`
 /// if neither has the alias.
-fn from_variables(alias: &str, variable: Variables<'_>) -> Result<Option<Login>, Failure> {
+fn from_variables(alias: &str, variable: Variables<'_>) -> Result<Option<Login>, CheckError> {
     let name = format!("MC_HOST_{alias}");
     let mut url = variable(&name).map(Zeroizing::new);
 
@@ -152,7 +152,7 @@ fn split_credentials(url: &str) -> Option<Login> {
 fn from_directories<'a>(
     alias: &str,
     directories: &'a [PathBuf],
-) -> Result<(Login, &'a Path), Failure> {
+) -> Result<(Login, &'a Path), CheckError> {
     let file_in = |directory: &PathBuf| directory.join("config.json");
     for directory in directories {
         if let Some(login) = from_file(alias, &file_in(directory))? {
@@ -173,7 +173,7 @@ fn from_directories<'a>(
 
 /// Reads `alias` from the configuration `file`. Returns `None` if the file or the alias doesn't
 /// exist. Missing fields become empty strings.
-fn from_file(alias: &str, file: &Path) -> Result<Option<Login>, Failure> {
+fn from_file(alias: &str, file: &Path) -> Result<Option<Login>, CheckError> {
     use io::ErrorKind::{NotADirectory, NotFound};
 
     let content = match fs::read(file) {
@@ -205,13 +205,8 @@ fn from_file(alias: &str, file: &Path) -> Result<Option<Login>, Failure> {
 }
 
 /// Returns whether both the access key and the secret key are set. The session token is optional.
-pub(super) fn is_complete(credentials: &StaticCredentials) -> bool {
+pub(crate) fn is_complete(credentials: &StaticCredentials) -> bool {
     !credentials.access_key.expose().is_empty() && !credentials.secret_key.expose().is_empty()
-}
-
-/// Returns the failure for a `problem` with `--store` or with its options.
-pub(super) fn store_flag_error(problem: &str) -> Failure {
-    Failure::Refused(format!("--store: {problem}"))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::text::printable::escape_json_for_display;
 use serde::Serialize;
 
-use super::counts::{Problem, StateFields};
+use crate::counts::{Problem, StateFields};
 
 #[derive(Serialize)]
 struct ProblemLine<'a> {
@@ -22,14 +22,14 @@ struct ProblemLine<'a> {
 }
 
 /// The file of `--out`. It appears only after [`Self::finish`].
-pub(super) struct ProblemFile {
+pub(crate) struct ProblemFile {
     path: PathBuf,
     file: BufWriter<OutputFile>,
 }
 
 impl ProblemFile {
     /// Starts the file. Fails if `path` exists.
-    pub(super) fn create(path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn create(path: &Path) -> Result<Self, FileError> {
         let file = OutputFile::create(path, PRIVATE, IfExists::Fail);
         Ok(Self {
             path: path.to_owned(),
@@ -37,7 +37,7 @@ impl ProblemFile {
         })
     }
 
-    pub(super) fn write(&mut self, bucket: &str, problem: &Problem) -> Result<(), FileError> {
+    pub(crate) fn write(&mut self, bucket: &str, problem: &Problem) -> Result<(), FileError> {
         let line = serde_json::to_string(&ProblemLine {
             bucket,
             name: &problem.name,
@@ -50,7 +50,7 @@ impl ProblemFile {
             .map_err(failed("write", &self.path))
     }
 
-    pub(super) fn finish(self) -> Result<(), FileError> {
+    pub(crate) fn finish(self) -> Result<(), FileError> {
         self.file
             .into_inner()
             .map_err(io::IntoInnerError::into_error)
