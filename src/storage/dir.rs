@@ -11,7 +11,7 @@
 //! <dir>/db.new/     a database that is about to replace it (`storage::dir::swap`)
 //! <dir>/snapshots/  Raft snapshots
 //! <dir>/quarantine/ files of the database that were moved aside because they were damaged
-//! <dir>/recovery/, <dir>/before-recovery/    see `storage::repair::working_copy` and `storage::repair::renewal`
+//! <dir>/recovery/, <dir>/before-recovery/    see `storage::repair::working_copy`
 //! ```
 //!
 //! The node ID belongs to the disk and is generated once, at first use. It must never be used with
@@ -22,7 +22,9 @@
 //! has a higher level, and a release refuses a directory whose level it doesn't support.
 
 pub(crate) mod departure;
+pub(crate) mod mirror_files;
 pub(crate) mod prepared_takeover;
+pub(crate) mod scratch_dir;
 pub(crate) mod swap;
 mod version;
 
@@ -48,6 +50,7 @@ pub(crate) const IDENTITY: &str = "node.json";
 pub(crate) const WITNESS: &str = "witness";
 pub(crate) const DATABASE: &str = keswick_base::disk_budget::DATABASE_DIR;
 pub(crate) const SNAPSHOTS: &str = keswick_base::disk_budget::RAFT_SNAPSHOTS_DIR;
+pub(crate) const COPY_DIR: &str = keswick_base::disk_budget::COPY_DIR;
 pub(crate) const QUARANTINE: &str = "quarantine";
 /// Name of a scratch file until it is unlinked. Directory checks ignore files with the `.tmp`
 /// suffix.

@@ -3,7 +3,7 @@
 //! that a purged key can't be recovered.
 //!
 //! The node deletes old log entries and Raft snapshots, and rewrites its database
-//! (`storage::repair::renewal`, which calls a rewrite a *renewal*). This briefly blocks disk
+//! (`storage::renewal`, which calls a rewrite a *renewal*). This briefly blocks disk
 //! writes, so nodes take turns, and a node takes its turn only while the other voters form a
 //! majority. The leader goes last, and transfers leadership before its turn.
 //!
@@ -29,8 +29,7 @@ use crate::local_node::LocalNode;
 use crate::members::Members;
 use crate::peers::NodeDescription;
 use crate::recovery::Recovery;
-use crate::view::MemberView;
-use crate::view::OtherCopies;
+use crate::view::{MemberView, OtherCopies};
 
 /// How often a node checks whether its disk needs cleaning after a root key rotation or key purge.
 const OLD_RECORDS_INTERVAL: Duration = Duration::from_secs(1);

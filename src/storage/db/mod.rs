@@ -14,11 +14,9 @@
 //!   (`storage::log::witness`). While it opens, sled also overwrites the writes that it has
 //!   dropped. A starting node therefore first verifies a copy of the database (`db::trial`).
 
-pub(crate) mod disk;
 pub(crate) mod engine;
 #[cfg_attr(windows, path = "engine_sync_windows.rs")]
 mod engine_sync;
-mod pending_writes;
 mod replacement;
 mod sled_engine;
 pub(crate) mod table;

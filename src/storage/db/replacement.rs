@@ -1,5 +1,5 @@
 //! A second database that is filled and then replaces the node's database.
-//! `storage::repair::renewal` uses it to get rid of the remains of deleted records, and
+//! `storage::renewal` uses it to get rid of the remains of deleted records, and
 //! `storage::repair::rebuild` to replace a corrupted database.
 
 use std::fs::File;

@@ -12,10 +12,10 @@ use keswick_base::os::{system, unwritten};
 use super::{DATA_FILE, Tables, for_each_file, open_or_repair, wait_until_unlocked};
 use crate::db::engine::Engine;
 use crate::dir::DataDir;
+use crate::dir::mirror_files::is_mirror_file;
+use crate::dir::scratch_dir::ScratchDir;
 use crate::error::{OpenError, catch_panic};
 use crate::executor::beside;
-use crate::log::mirror::is_mirror_file;
-use crate::repair::working_copy::ScratchDir;
 
 /// Free space that the copy must leave, because sled adds to a database while it opens it.
 const SPARE_BYTES: u64 = 8 << 20;

@@ -24,8 +24,8 @@ use sha2::{Digest, Sha256};
 
 use crate::log::leaders::LeaderHistory;
 use crate::log::sizes::LogSizes;
-use crate::log::table::next_index;
-use crate::types::{Entry, LogId, Vote};
+use crate::type_config::Entry;
+use crate::types::{LogId, Vote, next_index};
 
 /// Maximum number of entry fingerprints that a node keeps in memory to compare its log with the
 /// leader's. This is more than the log normally holds between Raft snapshots.

@@ -26,12 +26,13 @@ mod record;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use keswick_base::os::system;
 use parking_lot::Mutex;
 
 use crate::db::engine::KeyValuePair;
+use crate::dir::mirror_files::{file_numbers, file_path};
 use crate::dir::sync_directory;
 use crate::error::DbError;
 use crate::limits::DB_BATCH_BYTES;
@@ -39,9 +40,6 @@ use crate::log::table::parse_index;
 use crate::types::Vote;
 pub(crate) use content::MirrorContent;
 pub(crate) use record::MirrorRecords;
-
-/// Name prefix of the mirror's files. Their number is appended to it.
-const FILE_PREFIX: &str = "mirror-";
 
 /// Writes the mirror. A failed write doesn't stop the node: the mirror is then removed until the
 /// next start.
@@ -256,29 +254,4 @@ impl MirrorFile {
         self.next_index = self.next_index.max(records.end());
         self.file.write_all(records.bytes())
     }
-}
-
-/// Returns whether `path` is a file of a mirror.
-pub(crate) fn is_mirror_file(path: &Path) -> bool {
-    file_number(path).is_some()
-}
-
-fn file_number(path: &Path) -> Option<u64> {
-    let name = path.file_name()?.to_str()?;
-    name.strip_prefix(FILE_PREFIX)?.parse().ok()
-}
-
-fn file_path(directory: &Path, number: u64) -> PathBuf {
-    directory.join(format!("{FILE_PREFIX}{number}"))
-}
-
-/// Returns the numbers of the mirror's files in ascending order.
-fn file_numbers(directory: &Path) -> io::Result<Vec<u64>> {
-    let mut numbers = Vec::new();
-    for entry in std::fs::read_dir(directory)? {
-        numbers.extend(file_number(&entry?.path()));
-    }
-
-    numbers.sort_unstable();
-    Ok(numbers)
 }

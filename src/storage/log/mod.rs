@@ -1,12 +1,9 @@
-//! The Raft log and the vote. Start with [`store`].
+//! The stored Raft log and vote, and what is kept in memory about them. Start with [`table`].
 
 pub(crate) mod history;
 pub(crate) mod leaders;
 pub(crate) mod mirror;
-pub(crate) mod reader;
-pub(crate) mod recent_entries;
 pub(crate) mod sizes;
-pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod traced;
 pub(crate) mod witness;

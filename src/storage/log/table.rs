@@ -24,7 +24,8 @@ use crate::error::DbError;
 use crate::log::history::{LogHistory, fingerprint_of};
 use crate::log::leaders::LeaderHistory;
 use crate::log::witness::{WitnessFile, WitnessRecord};
-use crate::types::{Entry, LogId, Vote};
+use crate::type_config::Entry;
+use crate::types::{LogId, Vote, next_index};
 
 /// Maximum number of log entries that one batch removes.
 const LOG_REMOVE_BATCH: usize = 256;
@@ -300,11 +301,6 @@ pub(crate) fn remove_newest(log: &Table, start: u64, newest: u64) -> Result<(), 
     }
 
     log.apply(batch)
-}
-
-/// Returns the index after `log_id`, or 0 for `None`.
-pub fn next_index(log_id: Option<LogId>) -> u64 {
-    log_id.map_or(0, |log_id| log_id.index.saturating_add(1))
 }
 
 pub(crate) fn parse_index(key: &[u8]) -> Result<u64, DbError> {

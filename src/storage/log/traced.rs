@@ -20,7 +20,7 @@ use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
 use tracing::Span;
 
-use crate::types::Entry;
+use crate::type_config::Entry;
 
 /// Maximum number of trace contexts that a node keeps. The oldest is dropped first.
 const TRACED_PROPOSALS_MAX: usize = 256;

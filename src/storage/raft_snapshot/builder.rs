@@ -14,12 +14,13 @@ use keswick_base::tasks::published::Published;
 use openraft::RaftSnapshotBuilder;
 use tokio::time::Instant;
 
-use crate::db::disk::Disk;
+use crate::disk::Disk;
 use crate::error::{DbError, RaftOperation};
 use crate::executor::JobKind;
 use crate::raft_snapshot::store::RaftSnapshotStore;
 use crate::state::applied::AppliedState;
-use crate::types::{Snapshot, StorageError, TypeConfig};
+use crate::type_config::{Snapshot, TypeConfig};
+use crate::types::StorageError;
 
 const ACTION: &str = "write a snapshot";
 

@@ -1,5 +1,5 @@
 //! Raft snapshots, which replace older log entries. Start with [`store`].
 
 pub(crate) mod builder;
-pub(crate) mod file;
 pub(crate) mod store;
+mod successor;

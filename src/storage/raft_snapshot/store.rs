@@ -2,7 +2,7 @@
 //! that lack the earlier entries.
 //!
 //! The files are named `<dir>/snapshots/<index + 1>-<term>-<node>.snap`, so they sort by log index.
-//! A file gets its final name once it is complete and synced (`storage::raft_snapshot::file`).
+//! A file gets its final name once it is complete and synced (`storage::raft_snapshot_file`).
 //! Corrupted files are quarantined.
 //!
 //! To *quarantine* a file is to move it to `<dir>/quarantine/`, where the server never reads it
@@ -22,10 +22,10 @@ use parking_lot::Mutex;
 use crate::dir::{self, DataDir, DirError};
 use crate::error::DbError;
 use crate::hooks::{DiskFile, DiskHooks, Step};
-use crate::log::table::next_index;
-use crate::raft_snapshot::file::RaftSnapshotFile;
+use crate::raft_snapshot_file::RaftSnapshotFile;
 use crate::state::applied::AppliedState;
-use crate::types::{LogId, Snapshot, SnapshotMeta};
+use crate::type_config::Snapshot;
+use crate::types::{LogId, SnapshotMeta, next_index};
 
 const EXTENSION: &str = "snap";
 const TEMPORARY_EXTENSION: &str = "tmp";

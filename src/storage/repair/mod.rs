@@ -1,7 +1,5 @@
-//! Verifies the database, and replaces it if it is corrupted or holds data that must be erased.
+//! Verifies the database at startup, and replaces it if it is corrupted or is being recovered.
 
-pub(crate) mod clean_mark;
 pub(crate) mod rebuild;
-pub(crate) mod renewal;
 pub(crate) mod startup;
 pub(crate) mod working_copy;

@@ -19,14 +19,15 @@ use std::sync::Arc;
 use crate::db::engine::{Engine, KeyValuePair};
 use crate::db::{ReplacementDb, Tables, read_copy};
 use crate::dir::DataDir;
+use crate::dir::scratch_dir::ScratchDir;
 use crate::error::{DbError, OpenError, catch_panic};
 use crate::log::mirror::MirrorContent;
-use crate::log::table::{PURGED, VOTE, encode, follows, next_index, parse_entry, put};
+use crate::log::table::{PURGED, VOTE, encode, follows, parse_entry, put};
 use crate::log::witness::{WitnessFile, WitnessRecord};
 use crate::raft_snapshot::store;
-use crate::repair::working_copy::{ScratchDir, replace_database};
+use crate::repair::working_copy::replace_database;
 use crate::state::applied::AppliedState;
-use crate::types::{LogId, Vote};
+use crate::types::{LogId, Vote, next_index};
 use crate::{log, state};
 
 /// The intact data of a node whose database is corrupted.

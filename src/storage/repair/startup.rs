@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::db::engine::Engine;
 use crate::db::{self, DurableDb, Tables};
-use crate::dir::{DataDir, swap};
+use crate::dir::{COPY_DIR, DataDir, swap};
 use crate::error::{DbError, OpenError, catch_panic};
 use crate::log::history::LogHistory;
 use crate::log::mirror::{LogMirror, MirrorContent};
@@ -69,7 +69,7 @@ pub(crate) fn open(
     // been verified.
     if has_renewal_database {
         tracing::warn!(
-            other = %path.join(working_copy::COPY_DIR).display(),
+            other = %path.join(COPY_DIR).display(),
             "a renewal of the database was interrupted: the other one is removed as soon as this \
              one has been read"
         );

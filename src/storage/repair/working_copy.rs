@@ -10,7 +10,7 @@
 //! Three operations use `<dir>/recovery/`:
 //!
 //! - A *recovery* (`kes cluster recover`) puts its working copy there while the node is stopped.
-//! - A *renewal* (`storage::repair::renewal`) builds a new database there while the node runs, and
+//! - A *renewal* (`storage::renewal`) builds a new database there while the node runs, and
 //!   then swaps it with the old one. A crash can leave either database in the directory. A recovery
 //!   keeps that database, and puts its working copy into `<dir>/recovery/copy/` instead.
 //! - A start of the node makes its temporary copies there.
@@ -26,17 +26,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use keswick_base::os::atomic_file::parent_of;
 use keswick_base::os::system;
 
 use crate::dir::departure::Departure;
 use crate::dir::prepared_takeover::{PREPARED_TAKEOVER, PreparedTakeover};
 use crate::dir::{
-    self, DATABASE, DataDir, DirError, DirectoryLock, IDENTITY, SNAPSHOTS, VERSION, WITNESS,
-    create_directory, remove_directory, replace_file, swap, sync_directory, to_dir_error,
+    self, COPY_DIR, DATABASE, DataDir, DirError, DirectoryLock, IDENTITY, SNAPSHOTS, VERSION,
+    WITNESS, create_directory, remove_directory, replace_file, swap, sync_directory, to_dir_error,
 };
 
-pub(crate) const COPY_DIR: &str = keswick_base::disk_budget::COPY_DIR;
 const NESTED_COPY_DIR: &str = "copy";
 pub(crate) const REPLACED_DIR: &str = "before-recovery";
 
@@ -196,34 +194,6 @@ impl DataDirCopy {
         remove_directory(&self.path)?;
         sync_directory(directory)?;
         Ok(backup_path)
-    }
-}
-
-/// An empty directory below `<dir>/recovery/`, which is removed with its content when this value is
-/// dropped.
-pub(crate) struct ScratchDir(PathBuf);
-
-impl ScratchDir {
-    /// Creates the directory `name`, and removes what an earlier process has left in it.
-    pub(crate) fn create(dir: &DataDir, name: &str) -> Result<Self, DirError> {
-        let path = dir.path().join(COPY_DIR).join(name);
-        remove_directory(&path)?;
-        system::create_private_directories(&path)
-            .map_err(to_dir_error("create directory", &path))?;
-        Ok(Self(path))
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for ScratchDir {
-    fn drop(&mut self) {
-        // Ignore the errors: the parent may have other content, and the next start removes
-        // leftovers.
-        let _ = remove_directory(&self.0);
-        let _ = std::fs::remove_dir(parent_of(&self.0));
     }
 }
 

@@ -19,9 +19,9 @@ use openraft::EntryPayload;
 
 use crate::error::DbError;
 use crate::limits::{DB_ATOMIC_BATCH_BYTES, DB_BATCH_RECORDS};
-use crate::log::table::next_index;
 use crate::state::table::{atomic_bytes_max, bytes_moved_by};
-use crate::types::{Entry, LogId, StoredMembership};
+use crate::type_config::Entry;
+use crate::types::{LogId, StoredMembership, next_index};
 
 /// The replicated state as of the last applied log entry. Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,6 @@
-//! The state that results from applying the log. Start with [`store`].
+//! The state that results from applying the log. Start with [`applied`].
 
 pub(crate) mod applied;
-pub(crate) mod change_recorder;
 pub(crate) mod checksum;
-pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod writer;

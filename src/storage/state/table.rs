@@ -21,10 +21,11 @@ use crate::error::DbError;
 use crate::executor::beside;
 use crate::growth;
 use crate::limits::DB_BATCH_BYTES;
-use crate::log::table::{encode, entries_after, get, next_index, parse_entry, put};
+use crate::log::table::{encode, entries_after, get, parse_entry, put};
 use crate::state::applied::{AppliedState, EncodedChange};
 use crate::state::checksum::StateChecksum;
-use crate::types::{Entry, LogId, StoredMembership, proposals_of};
+use crate::type_config::{Entry, proposals_of};
+use crate::types::{LogId, StoredMembership, next_index};
 
 /// Key in the `meta` table that stores the generation number of the active state table.
 pub(crate) const GENERATION: &[u8] = b"generation";

@@ -24,12 +24,13 @@ use keswick_base::tasks::task;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::db::Tables;
-use crate::db::disk::Disk;
+use crate::disk::Disk;
 use crate::error::DbError;
 use crate::hooks::Step;
-use crate::log::table::{encode, next_index, put};
+use crate::log::table::{encode, put};
 use crate::state::applied::{AppliedState, EncodedChange, RecordChanges};
 use crate::state::table::{GENERATION, LoadedState, store_all, store_changes};
+use crate::types::next_index;
 
 /// Maximum delay between applying a Raft log entry and writing the state machine to disk. After a
 /// crash, the unwritten entries are applied again.

@@ -13,8 +13,9 @@ use std::path::PathBuf;
 use super::crash::copy_directory;
 use super::*;
 use crate::db::Tables;
-use crate::log::mirror::is_mirror_file;
+use crate::dir::mirror_files::is_mirror_file;
 use crate::log::table::{encode_entry, put};
+use crate::repair::startup::OnDataLoss;
 
 /// Hooks for a machine that was restarted since the storage was written.
 struct AfterReboot;

@@ -9,8 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
+use crate::clean_mark::LastCleanupRecord;
 use crate::log::witness::WitnessRecord;
-use crate::repair::clean_mark::LastCleanupRecord;
 use crate::state::checksum::StateChecksum;
 use crate::state::table::Position;
 

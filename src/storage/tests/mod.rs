@@ -23,7 +23,7 @@ use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_state_machine::{
-    Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion,
+    Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, State,
 };
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};

@@ -11,10 +11,12 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::crash::copy_directory;
 use super::*;
-use crate::repair::working_copy::{COPY_DIR, REPLACED_DIR};
+use crate::dir::COPY_DIR;
+use crate::repair::working_copy::REPLACED_DIR;
 
 /// Fill byte of the ciphertexts that must disappear from the disk.
 const OLD_FILL_BYTE: u8 = 0xa7;

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::record::{self, Record};
-use super::{file_numbers, file_path};
 use crate::db::table::Scan;
+use crate::dir::mirror_files::{file_numbers, file_path};
 use crate::error::DbError;
 use crate::log::table::{parse_entry, parse_index};
 use crate::types::{LogId, Vote};

@@ -17,7 +17,7 @@
 //! Terms:
 //!
 //! - *Old records* are permanently deleted keys, and records encrypted with a replaced root key.
-//! - The *cleanup mark* (`storage::repair::clean_mark`) records that a renewal has erased them.
+//! - The *cleanup mark* (`storage::clean_mark`) records that a renewal has erased them.
 //! - The *generation* is the number of the table that holds the state.
 //! - The *state thread* is the only thread that writes that table.
 //! - The *log mirror* is a second copy of the log, in plain files in the database's directory.
@@ -31,24 +31,24 @@ use keswick_base::disk_budget::DiskUse;
 use keswick_state_machine::RootKeyInfo;
 use tokio::time::Instant;
 
-use crate::StorageHandle;
+use crate::clean_mark::{LastCleanupRecord, OldRecordLocation, write as write_mark};
 use crate::db::table::Batch;
 use crate::db::{DurableDb, ReplacementDb, Tables};
-use crate::dir::{QUARANTINE, sync_directory};
+use crate::dir::{COPY_DIR, QUARANTINE, sync_directory};
+use crate::disk::change_recorder::{ChangeSubscription, Changes};
 use crate::error::{DbError, catch_panic};
 use crate::executor::JobKind;
+use crate::handle::StorageHandle;
 use crate::hooks::Step;
 use crate::limits::DB_BATCH_BYTES;
-use crate::log::store::oldest_epoch;
-use crate::log::table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
-use crate::repair::clean_mark::{LastCleanupRecord, OldRecordLocation, write as write_mark};
-use crate::repair::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
+use crate::log::table::{PURGED, VOTE, entries_after, get, parse_entry};
+use crate::repair::working_copy::{REPLACED_DIR, check_exchange, remove_leftover};
 use crate::state::applied::AppliedState;
-use crate::state::change_recorder::{ChangeSubscription, Changes};
 use crate::state::checksum::StateChecksum;
 use crate::state::table::{change_record, new_database_bytes, position, put_position};
 use crate::state::writer::LastWrittenStateInfo;
-use crate::types::LogId;
+use crate::stores::log::oldest_epoch;
+use crate::types::{LogId, next_index};
 
 /// Maximum log size to copy into the new database while writes are blocked. Copying this much takes
 /// a fraction of a second.

@@ -10,6 +10,10 @@
 //!
 //! A parameter `action` describes the operation for error messages, such as "sync the database".
 
+pub(crate) mod change_recorder;
+mod pending_writes;
+mod space;
+
 use std::io;
 use std::sync::Arc;
 
@@ -18,14 +22,14 @@ use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::db::pending_writes::PendingWrites;
 use crate::db::{DurableDb, Tables};
+use crate::disk::change_recorder::ChangeRecorder;
+use crate::disk::pending_writes::PendingWrites;
+use crate::disk::space::DiskSpace;
 use crate::error::{DbError, catch_panic};
 use crate::executor::{BlockingJobs, DiskOperation};
 use crate::hooks::{DiskFile, DiskHooks, Step};
 use crate::log::mirror::LogMirror;
-use crate::space::DiskSpace;
-use crate::state::change_recorder::ChangeRecorder;
 use crate::stats::DiskMetrics;
 
 /// Maximum number of jobs queued for the disk thread.

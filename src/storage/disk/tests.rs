@@ -6,8 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use keswick_base::tasks::task;
 
 use super::*;
-use crate::db::SledEngine;
-use crate::db::make_files_durable;
+use crate::db::{SledEngine, make_files_durable};
 use crate::dir::DataDir;
 use crate::log::table::put;
 

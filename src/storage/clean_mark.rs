@@ -6,7 +6,7 @@
 //! and how many purges the cleanup has covered.
 //!
 //! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned.
-//! `storage::repair::renewal` writes the mark into the new database, so that both take effect
+//! `storage::renewal` writes the mark into the new database, so that both take effect
 //! together.
 
 use std::path::{Path, PathBuf};

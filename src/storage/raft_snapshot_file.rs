@@ -21,9 +21,6 @@ use keswick_state_machine::{State, codec, image};
 use sha2::{Digest, Sha256};
 
 use crate::error::DbError;
-use crate::log::history::is_possible_successor;
-use crate::log::table::next_index;
-use crate::state::applied::AppliedState;
 use crate::types::SnapshotMeta;
 
 /// Bytes to write to a Raft snapshot between fsyncs. One large fsync at the end would stall the
@@ -149,24 +146,6 @@ impl RaftSnapshotFile {
     /// `meta`.
     pub fn verify(&self, meta: &SnapshotMeta) -> Result<(), DbError> {
         self.load(meta, &State::default()).map(drop)
-    }
-
-    /// Verifies the snapshot, and returns whether its state could be a later version of this node's
-    /// state `own`. If not, the sender's history has diverged from this node's.
-    ///
-    /// # Errors
-    ///
-    /// [`DbError`] if the file is corrupted or doesn't match `meta`.
-    pub fn verify_as_successor(
-        &self,
-        meta: &SnapshotMeta,
-        own: &AppliedState,
-    ) -> Result<bool, DbError> {
-        let state = self.load(meta, &own.state)?;
-
-        let is_older = next_index(meta.last_log_id) <= next_index(own.last_applied);
-        // An older snapshot is harmless, because Raft never installs it.
-        Ok(is_older || is_possible_successor(&own.state, &state))
     }
 
     /// Checks the digests without decoding the state. Returns the metadata.

@@ -17,20 +17,18 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
-use crate::db::disk::{Disk, FailureReason};
+use crate::disk::{Disk, FailureReason};
 use crate::error::{DbError, RaftOperation};
 use crate::hooks::Step;
-use crate::log::table::next_index;
 use crate::log::traced::TracedProposals;
 use crate::raft_snapshot::builder::SnapshotBuilder;
-use crate::raft_snapshot::file::RaftSnapshotFile;
 use crate::raft_snapshot::store::RaftSnapshotStore;
+use crate::raft_snapshot_file::RaftSnapshotFile;
 use crate::state::applied::{AppliedState, RecordChanges};
 use crate::state::table::LoadedState;
 use crate::state::writer::StateWriter;
-use crate::types::{
-    Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
-};
+use crate::type_config::{Entry, Snapshot, TypeConfig};
+use crate::types::{LogId, SnapshotMeta, StorageError, StoredMembership, next_index};
 
 /// The release required to apply the next log entry, or `None` if no upgrade is needed.
 pub(crate) type RequiredRelease = Option<MinimumRelease>;

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use keswick_base::limits::APPEND_BYTES_MAX;
 use openraft::{OptionalSend, RaftLogReader};
 
-use crate::db::disk::Disk;
+use crate::disk::Disk;
 use crate::error::{DbError, RaftOperation};
-use crate::log::recent_entries::RecentEntries;
 use crate::log::table::{parse_entry, parse_index};
-use crate::types::{Entry, StorageError, TypeConfig};
+use crate::stores::recent_entries::RecentEntries;
+use crate::type_config::{Entry, TypeConfig};
+use crate::types::StorageError;
 
 /// Reads the Raft log concurrently with its writer.
 #[derive(Clone)]

@@ -1,6 +1,6 @@
 //! Implements openraft's storage of the log and the vote. `storage::log::table` defines the format.
 //!
-//! The disk thread (`storage::db::disk`) makes all changes in order. An entry or a vote is
+//! The disk thread (`storage::disk`) makes all changes in order. An entry or a vote is
 //! acknowledged only after an fsync. The log never has a gap: appending is one atomic batch,
 //! truncating removes the newest entries first, and purging writes the purged position and then
 //! removes the oldest entries first.
@@ -28,26 +28,27 @@ use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::clean_mark::DiskCleanupTracker;
 use crate::db::Tables;
-use crate::db::disk::Disk;
 use crate::db::table::Batch;
+use crate::disk::Disk;
 use crate::error::{DbError, RaftOperation};
 use crate::hooks::Step;
 use crate::log::history::{LogHistory, fingerprint_of};
 use crate::log::mirror::{LogMirror, MirrorRecords};
-use crate::log::reader::LogReader;
-use crate::log::recent_entries::RecentEntries;
 use crate::log::table::{
-    LEADERS, LogPositions, PURGED, VOTE, check_consecutive, encode, encode_entry, next_index, put,
+    LEADERS, LogPositions, PURGED, VOTE, check_consecutive, encode, encode_entry, put,
     remove_newest, remove_oldest,
 };
 use crate::log::traced::TracedProposals;
 use crate::log::witness::WitnessFile;
 use crate::log::write_delay::WriteDelay;
-use crate::repair::clean_mark::DiskCleanupTracker;
-use crate::state::store::AppliedWatch;
 use crate::state::writer::StateWriter;
-use crate::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
+use crate::stores::log_reader::LogReader;
+use crate::stores::recent_entries::RecentEntries;
+use crate::stores::state::AppliedWatch;
+use crate::type_config::{Entry, TypeConfig};
+use crate::types::{LogId, NodeId, StorageError, Vote, next_index};
 
 /// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other
 /// writes barely wait.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::types::Entry;
+use crate::type_config::Entry;
 
 /// Approximate cache size. A small cache is enough, because entries are replicated and applied soon
 /// after they are written.
