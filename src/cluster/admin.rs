@@ -4,6 +4,11 @@
 //! determines which data formats the cluster may write. It is raised only when all members support
 //! the new level.
 
+pub(crate) mod backup;
+mod facts;
+pub(crate) mod migration;
+mod phase;
+mod sites;
 pub(crate) mod status;
 
 use std::sync::Arc;
@@ -50,7 +55,7 @@ pub struct ClusterAdmin {
     /// State of the scheduled snapshots, or `None` if this node has no schedule.
     scheduled: Published<Option<ScheduledSnapshots>>,
     /// Result of comparing the data that this node had before it rejoined with the cluster's data.
-    pub(crate) former_data: Published<FormerData>,
+    former_data: Published<FormerData>,
     restores: RestoreCoordinator,
     secrets: SecretStore,
     migration: Arc<MigrationProgress>,

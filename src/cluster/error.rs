@@ -26,6 +26,14 @@ pub(crate) fn unavailable(error: ClusterError) -> StoreError {
     }
 }
 
+/// Message for a key change whose outcome is unknown.
+pub(crate) const TIMED_OUT: &str = "key change timed out; another node may have completed it";
+
+/// Returns the error for a key change that ran out of time, and whose outcome is unknown.
+pub(crate) fn timeout_error() -> StoreError {
+    cluster_unavailable(TIMED_OUT)
+}
+
 /// Converts the error of a proposed change: either the cluster has failed, or the state machine has
 /// rejected the change.
 pub(crate) fn propose_error(error: ProposeError) -> StoreError {

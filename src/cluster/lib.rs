@@ -4,30 +4,38 @@
 //! [`RaftKeyStore`] stores keys, [`CoordinatedKeyStore`] is in front of an external keystore, and
 //! [`ClusterAdmin`] offers snapshots, root key rotation and the other commands of the admin. Start
 //! with [`RaftKeyStore`].
+//!
+//! A module uses only modules that follow it in this table:
+//!
+//! | layer | modules |
+//! |---|---|
+//! | the admin's commands | `admin`, `policies` |
+//! | work on all keys | `snapshot`, `migration` |
+//! | keystores | `external`, `in_memory`, `secrets`, `keys` |
+//! | encryption of records | `root_key` |
+//! | access to Raft | `replica`, `old_records`, `full_disks`, `error`, `limits` |
 
 mod admin;
-mod backup;
 mod error;
 mod external;
-mod facts;
 mod full_disks;
 mod in_memory;
 mod keys;
 mod limits;
 mod migration;
-mod phase;
+mod old_records;
 mod policies;
 mod replica;
 mod root_key;
 mod secrets;
-mod sites;
 mod snapshot;
 #[cfg(test)]
 mod test_samples;
 
 pub use admin::ClusterAdmin;
+pub use admin::backup::setting_digest;
+pub use admin::migration::MigrationError;
 pub use admin::status::{ClusterStatusView, Health};
-pub use backup::setting_digest;
 pub use error::KeyLocationMismatch;
 pub use external::coordinated_keystore::CoordinatedKeyStore;
 pub use external::shared_keystore::{NotShared, SharedKeyStore};
@@ -35,8 +43,7 @@ pub use in_memory::InMemoryKeyStore;
 pub use keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 pub use keys::maintenance::{ClusterHourDuration, run_key_maintenance};
 pub use migration::{
-    CutOverError, MigratableKeyStore, MigrationError, MigrationProgress, RollBackError,
-    RollBackOptions,
+    CutOverError, MigratableKeyStore, MigrationProgress, RollBackError, RollBackOptions,
 };
 pub use policies::{
     AssignedIdentities, EnforcedRevisionTracker, PolicyAdmin, PolicyChangeError,

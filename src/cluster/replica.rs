@@ -12,7 +12,7 @@ use keswick_raft::{
 use keswick_state_machine::{Op, Outcome, Proposal, RequestId, State, UnconfirmedState};
 use tokio::time::Instant;
 
-use crate::admin::status::members_with_old_records;
+use crate::old_records::members_with_old_records;
 
 /// How long a purge request waits until the key is wiped from the disks of all nodes. This plus
 /// `PROPAGATION_TIMEOUT` and `DESCRIBE_TIMEOUT` must stay below `REMOTE_REQUEST_TIMEOUT`, the

@@ -14,7 +14,7 @@ use keswick_state_machine::{
     SealedVersion, State, VersionRecord, VersionStage, image,
 };
 
-use crate::keys::versions::seal_version;
+use crate::root_key::records::seal_version;
 use crate::root_key::seals::RecordSealer;
 
 /// Returns a root key whose bytes all equal `byte`.

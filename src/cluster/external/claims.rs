@@ -21,7 +21,7 @@ use keswick_state_machine::{ClaimRecord, KeyLocation, Op, Outcome, Rejection, Re
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::error::{cluster_unavailable, propose_error};
+use crate::error::{TIMED_OUT, cluster_unavailable, propose_error, timeout_error};
 use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::replica::Replica;
 
@@ -64,13 +64,6 @@ impl HeldClaim {
         // timeout as `RetryLater`, so that a migration waits and copies the key again.
         result.unwrap_or_else(|_elapsed| Err(cluster_unavailable(RetryLater(TIMED_OUT.to_owned()))))
     }
-}
-
-const TIMED_OUT: &str = "key change timed out; another node may have completed it";
-
-/// Returns the error for a key change that ran out of time, and whose outcome is unknown.
-pub(crate) fn timeout_error() -> StoreError {
-    cluster_unavailable(TIMED_OUT)
 }
 
 /// The current holder of a key name lock, and when this node first saw it.

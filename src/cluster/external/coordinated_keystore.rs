@@ -51,16 +51,15 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use self::deletions::{Deletions, track_deletions};
-use crate::error::{KeyLocationMismatch, cluster_unavailable, propose_error, unavailable};
-use crate::external::claims::{Claims, HeldClaim, timeout_error};
+use crate::error::{
+    KeyLocationMismatch, cluster_unavailable, propose_error, timeout_error, unavailable,
+};
+use crate::external::claims::{Claims, HeldClaim};
+use crate::external::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
+use crate::external::migration_pair::{MigrationPair, MigrationSide};
 use crate::external::pending_claims::finish_abandoned_claims;
 use crate::external::shared_keystore::SharedKeyStore;
 use crate::keys::keystore::RaftKeyStore;
-use crate::migration::MigrationProgress;
-use crate::migration::copier::copy_keys;
-use crate::migration::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
-use crate::migration::pair::{MigrationPair, MigrationSide};
-use crate::migration::roll_back::roll_back_on_request;
 use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
 
@@ -72,9 +71,6 @@ const CLAIM_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Timeout for releasing a key name lock after a completed change. After a timeout, another node
 /// releases the lock.
 const CLAIM_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Record type label used when encrypting the key value stored in a claim (key name lock).
-pub(crate) const CLAIM_KIND: &str = "claim";
 
 /// An external keystore whose changes are serialized by the cluster.
 pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
@@ -102,33 +98,6 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
 }
 
 impl<R: Replica + Clone> CoordinatedKeyStore<R> {
-    /// Opens the keystore like [`Self::open`], with support for migrating keys between `store` and
-    /// `records`, the cluster's own keystore.
-    ///
-    /// During a migration, a background task copies the keys and reports to `progress`. Before a
-    /// cut-over, `shared` verifies that all nodes use the same `store`.
-    pub fn open_migratable(
-        records: RaftKeyStore<R>,
-        store: Arc<dyn KeyStore>,
-        shared: Option<Arc<SharedKeyStore>>,
-        progress: Arc<MigrationProgress>,
-        runtime: &Handle,
-    ) -> Arc<Self> {
-        let selector = Arc::new(KeyStoreSelector::new(records.clone(), store));
-        let store = Arc::clone(&selector) as Arc<dyn KeyStore>;
-        let coordinated = Self::start(records, store, Some(selector), shared, runtime);
-
-        drop(task::spawn_on(
-            runtime,
-            roll_back_on_request(Arc::downgrade(&coordinated), Arc::clone(&progress)),
-        ));
-        drop(task::spawn_on(
-            runtime,
-            copy_keys(Arc::downgrade(&coordinated), progress),
-        ));
-        coordinated
-    }
-
     /// Opens the external keystore `store`, with writes coordinated by the cluster of `records`.
     ///
     /// A background task on `runtime` finishes changes that nodes have abandoned. It runs until the
@@ -137,7 +106,9 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
         Self::start(records, store, None, None, runtime)
     }
 
-    fn start(
+    /// Creates the keystore, and spawns the background tasks that it needs even without a
+    /// migration.
+    pub(crate) fn start(
         records: RaftKeyStore<R>,
         store: Arc<dyn KeyStore>,
         selector: Option<Arc<KeyStoreSelector<R>>>,

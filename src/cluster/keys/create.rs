@@ -13,8 +13,9 @@ use keswick_state_machine::{
 };
 
 use crate::error::{failed, propose_error, unavailable};
-use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
 use crate::replica::Replica;
+use crate::root_key::records::KEY_KIND;
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies

@@ -16,8 +16,8 @@ use keswick_state_machine::{
 use crate::error::{CLUSTER_STORE, failed, propose_error};
 use crate::keys::keystore::RaftKeyStore;
 use crate::keys::memory::check_memory;
-use crate::keys::versions::{open_version, seal_version};
 use crate::replica::Replica;
+use crate::root_key::records::{open_version, seal_version};
 use crate::root_key::seals::{RecordSealer, SealError};
 
 /// Checks that the cluster's condition allows an import of the key `name`. It doesn't while the

@@ -38,16 +38,13 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::error::{
-    KeyLocationMismatch, awaits_merge, cluster_unavailable, propose_error, unavailable,
+    KeyLocationMismatch, awaits_merge, cluster_unavailable, propose_error, timeout_error,
+    unavailable,
 };
-use crate::external::claims::timeout_error;
 use crate::keys::limit::key_limit_error;
 use crate::keys::memory::check_memory_for_new_key;
 use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
-
-/// Record type label used when encrypting keys.
-pub(crate) const KEY_KIND: &str = "key";
 
 /// Maximum number of attempts to propose an encrypted record. An attempt fails if the root key is
 /// rotated after the record was encrypted.

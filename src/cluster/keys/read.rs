@@ -12,8 +12,9 @@ use keswick_raft::ClusterError;
 use keswick_state_machine::{KeyRecord, State};
 
 use crate::error::{awaits_merge, failed, unavailable};
-use crate::keys::keystore::{KEY_KIND, RaftKeyStore};
+use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
+use crate::root_key::records::KEY_KIND;
 use crate::root_key::seals::SealError;
 
 /// Largest listing that runs in the calling task, because moving it to a blocking thread would cost

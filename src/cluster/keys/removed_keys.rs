@@ -24,8 +24,9 @@ use keswick_state_machine::{
 use crate::error::{failed, propose_error, unavailable};
 use crate::keys::added_versions::restorable_versions;
 use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use crate::keys::versions::{first_version, open_version, seal_version};
+use crate::keys::versions::first_version;
 use crate::replica::Replica;
+use crate::root_key::records::{open_version, seal_version};
 use crate::root_key::seals::{RecordSealer, SealError};
 
 impl<R: Replica> RaftKeyStore<R> {

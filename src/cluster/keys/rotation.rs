@@ -25,8 +25,8 @@ use crate::error::{CLUSTER_STORE, failed, propose_error};
 use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
 use crate::keys::memory::check_memory;
 use crate::keys::signing::new_version;
-use crate::keys::versions::seal_version;
 use crate::replica::Replica;
+use crate::root_key::records::seal_version;
 
 /// How long a rotation waits for other rotations of its key.
 const ROTATION_WAIT_MAX: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! Encrypts and decrypts the stored versions of keys with the root key.
+//! Decrypts the stored versions of keys, and converts them to what clients see.
 //!
 //! The first version of a key is stored in the key's own record, and each later version has a
 //! record of its own.
@@ -8,7 +8,6 @@
 //! has nothing to do with `VersionStage::Added`, the stage of a new version that only decrypts.
 
 use keswick_base::clock::Timestamp;
-use keswick_base::secret::SecretBytes;
 use keswick_crypto::any_key::AnyVersion;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::secret_value::SecretValue;
@@ -18,53 +17,13 @@ use keswick_keystore::versions::{
 };
 use keswick_state_machine::{
     KeyRecord, KeySettings, LastUse, RECORDING_START, Sealed, SealedVersion, State, VersionStage,
-    WholeKey, version_id,
+    WholeKey,
 };
 
-use crate::keys::keystore::{KEY_KIND, RaftKeyStore};
+use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
+use crate::root_key::records::{KEY_KIND, open_version, seal_version};
 use crate::root_key::seals::{RecordSealer, SealError};
-
-/// Record type label used when encrypting key versions other than the first. The version ID serves
-/// as the record name.
-const VERSION_KIND: &str = "key version";
-
-/// Returns the record type and name used as associated data when encrypting a key version.
-fn binding(name: &str, number: u32) -> (&'static str, String) {
-    match number {
-        FIRST_VERSION => (KEY_KIND, name.to_owned()),
-        _ => (VERSION_KIND, version_id(name, number)),
-    }
-}
-
-/// Encrypts version `number` of the key `name` with the root key.
-pub(crate) fn seal_version(
-    seals: &RecordSealer,
-    state: &State,
-    name: &str,
-    number: u32,
-    value: &SecretBytes,
-) -> Result<Sealed, SealError> {
-    let (kind, id) = binding(name, number);
-    Ok(Sealed::from(seals.seal(
-        state,
-        kind,
-        &id,
-        value.expose(),
-    )?))
-}
-
-/// Decrypts a key version that [`seal_version`] has encrypted.
-pub(crate) fn open_version(
-    seals: &RecordSealer,
-    state: &State,
-    name: &str,
-    number: u32,
-    sealed: &Sealed,
-) -> Result<SecretBytes, SealError> {
-    let (kind, id) = binding(name, number);
-    seals.open(state, kind, &id, sealed)
-}
 
 /// Returns the encrypted first version of a key, which is the only version in the key's `record`. A
 /// record without one is damaged, and fails like a ciphertext that names no root key.

@@ -25,10 +25,10 @@ use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId
 use tokio::time::Instant;
 
 use super::cut_over::{CONFLICT_ADVICE, cut_over_if_requested};
-use super::pair::MigrationPair;
 use super::progress::MigrationProgress;
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
+use crate::external::migration_pair::MigrationPair;
 use crate::replica::Replica;
 
 /// Copies keys and handles cut-over requests until `store` is closed or dropped.

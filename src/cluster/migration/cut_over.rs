@@ -21,10 +21,10 @@ use keswick_wire::migration::SkippedEntries;
 use tokio::sync::watch;
 
 use super::copier::ClusterKeyCopier;
-use super::pair::MigrationPair;
 use super::progress::MigrationProgress;
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
+use crate::external::migration_pair::MigrationPair;
 use crate::replica::Replica;
 
 /// Maximum number of key names in an error message.
@@ -94,7 +94,7 @@ pub enum CutOverError {
 }
 
 /// Joins `names` with commas, truncating the list after `KEY_NAMES_REPORTED_MAX` names.
-pub(super) fn join_truncated(names: &[String]) -> String {
+pub(crate) fn join_truncated(names: &[String]) -> String {
     let shown = names
         .get(..KEY_NAMES_REPORTED_MAX)
         .unwrap_or(names)

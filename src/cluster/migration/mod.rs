@@ -1,16 +1,15 @@
-//! Migration of keys between the cluster and an external keystore.
+//! Migration of keys between the cluster and an external keystore: copying, cut-over and
+//! roll-back. The changes that clients make in the meantime go through
+//! [`crate::external::migration_pair`].
 
-mod admin;
-pub(crate) mod copier;
-mod cut_over;
-pub(crate) mod keystore_selector;
+mod copier;
+pub(crate) mod cut_over;
 mod migratable_keystore;
-pub(crate) mod pair;
+mod open;
 mod progress;
 mod removed_copies;
-pub(crate) mod roll_back;
+mod roll_back;
 
-pub use admin::MigrationError;
 pub use cut_over::CutOverError;
 pub use migratable_keystore::MigratableKeyStore;
 pub use progress::MigrationProgress;

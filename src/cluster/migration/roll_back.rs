@@ -30,11 +30,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::cut_over::join_truncated;
-use super::pair::{MigrationPair, WriteBack, WriteBackFinding};
 use super::progress::MigrationProgress;
 use super::removed_copies::{KEYS_PER_REMOVAL_MAX, remove_copies};
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
+use crate::external::migration_pair::{MigrationPair, WriteBack, WriteBackFinding};
 use crate::replica::Replica;
 
 /// What a roll-back does with keys that the keystore lacks. By default, it is refused.

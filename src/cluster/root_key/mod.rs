@@ -1,6 +1,7 @@
 //! The root key, which encrypts all records: its use, its rotation and its key shares.
 
 pub(crate) mod availability;
+pub(crate) mod records;
 pub(crate) mod rotation;
 pub(crate) mod seals;
 pub(crate) mod share_collector;

@@ -14,10 +14,8 @@ use keswick_state_machine::{
     Op, Outcome, Rejection, Sealed, State, removed_id, removed_version_id, version_id,
 };
 
-use crate::external::coordinated_keystore::CLAIM_KIND;
-use crate::keys::keystore::KEY_KIND;
-use crate::keys::versions::{open_version, seal_version};
 use crate::limits::RESEAL_BATCH;
+use crate::root_key::records::{CLAIM_KIND, KEY_KIND, open_version, seal_version};
 use crate::root_key::seals::{RecordSealer, SealError};
 
 /// Maximum number of passes over all records. Each pass picks up the records created during the

@@ -21,8 +21,8 @@ use super::write::secret_record;
 use super::{SecretError, SecretStore, check_limits};
 use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
 use crate::keys::memory::check_local_memory;
-use crate::keys::versions::seal_version;
 use crate::replica::Replica;
+use crate::root_key::records::seal_version;
 
 /// Maximum estimated size of the operation. The rest of a log entry is left for its own fields.
 const IMPORT_BYTES_MAX: usize = ENCODED_BYTES_MAX - (16 << 10);

@@ -11,8 +11,8 @@ use keswick_wire::transit::kv::{VersionMetadata, VersionStatus};
 
 use super::{SecretError, SecretStore};
 use crate::error::{cluster_unavailable, failed};
-use crate::keys::versions::open_version;
 use crate::replica::Replica;
+use crate::root_key::records::open_version;
 
 /// A folder with at least one secret, as it was when it was looked up.
 pub struct SecretFolder {

@@ -23,8 +23,8 @@ use tokio::time::{Instant, timeout_at};
 use super::read::stage_of;
 use super::{SecretError, SecretStore, check_limits};
 use crate::keys::memory::check_local_memory;
-use crate::keys::versions::seal_version;
 use crate::replica::Replica;
+use crate::root_key::records::seal_version;
 
 /// How long a write is repeated while other writes of its secret come first.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{CLAIM_WAIT_MAX, CoordinatedKeyStore, with_deadline};
 use crate::error::{KeyLocationMismatch, cluster_unavailable};
 use crate::external::claims::HeldClaim;
-use crate::migration::pair::{MigrationPair, WriteBack, WriteBackFinding};
+use crate::external::migration_pair::{MigrationPair, WriteBack, WriteBackFinding};
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {

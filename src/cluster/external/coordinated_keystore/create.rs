@@ -12,14 +12,13 @@ use keswick_raft::{ClusterError, ProposeError};
 use keswick_state_machine::{PendingKeyChange, Rejection, Sealed, State};
 use tokio::time::Instant;
 
-use super::{
-    CLAIM_KIND, CLAIM_WAIT_MAX, CoordinatedKeyStore, claim_error, claim_record, with_deadline,
-};
-use crate::error::{failed, unavailable};
-use crate::external::claims::{HeldClaim, timeout_error};
-use crate::migration::keystore_selector::ActiveKeyStores;
-use crate::migration::pair::KeyCreationOutcome;
+use super::{CLAIM_WAIT_MAX, CoordinatedKeyStore, claim_error, claim_record, with_deadline};
+use crate::error::{failed, timeout_error, unavailable};
+use crate::external::claims::HeldClaim;
+use crate::external::keystore_selector::ActiveKeyStores;
+use crate::external::migration_pair::KeyCreationOutcome;
 use crate::replica::Replica;
+use crate::root_key::records::CLAIM_KIND;
 
 /// How long a creation waits for the keystore to finish deleting an earlier key of the same name,
 /// if this node has not seen the cluster request that deletion. The wait is short, because such a

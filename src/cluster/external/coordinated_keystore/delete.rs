@@ -9,8 +9,9 @@ use keswick_state_machine::PendingKeyChange;
 use tokio::time::Instant;
 
 use super::{CLAIM_RELEASE_TIMEOUT, CLAIM_WAIT_MAX, CoordinatedKeyStore, with_deadline};
-use crate::external::claims::{HeldClaim, timeout_error};
-use crate::migration::keystore_selector::ActiveKeyStores;
+use crate::error::timeout_error;
+use crate::external::claims::HeldClaim;
+use crate::external::keystore_selector::ActiveKeyStores;
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {

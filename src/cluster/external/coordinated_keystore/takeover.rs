@@ -20,11 +20,12 @@ use keswick_state_machine::{
 };
 use tokio::time::Instant;
 
-use super::{CLAIM_KIND, CoordinatedKeyStore, with_deadline};
-use crate::error::failed;
-use crate::external::claims::{HeldClaim, timeout_error};
-use crate::migration::pair::MigrationSide;
+use super::{CoordinatedKeyStore, with_deadline};
+use crate::error::{failed, timeout_error};
+use crate::external::claims::HeldClaim;
+use crate::external::migration_pair::MigrationSide;
 use crate::replica::Replica;
+use crate::root_key::records::CLAIM_KIND;
 
 /// The keystores in which an abandoned change is cleaned up.
 enum UsableKeyStores<'a, R: Replica> {

@@ -30,6 +30,7 @@ use self::model::{Cluster, Node, Random, Store, StoreBehavior};
 use self::register::{Action, Call, ClientResponse, is_linearizable};
 use super::*;
 use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
+use crate::root_key::records::CLAIM_KIND;
 use crate::root_key::rotation::claims_batch;
 use crate::test_samples;
 

@@ -31,7 +31,7 @@ use tempfile::TempDir;
 
 use super::turns::EARLY_FILES_MAX_WITHOUT_KEYS;
 use super::*;
-use crate::keys::versions::seal_version;
+use crate::root_key::records::seal_version;
 use crate::snapshot::open::read_snapshot;
 use crate::test_samples;
 

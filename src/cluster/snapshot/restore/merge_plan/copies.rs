@@ -1,9 +1,6 @@
 //! Copies records of the snapshot for a merge into the cluster. Each copy is re-encrypted with the
 //! cluster's root key. Its deadlines are converted to the *cluster clock*, which counts the hours
 //! that a cluster has been running, and so differs from the clock in the snapshot.
-//!
-//! A *source* is a key or secret in the snapshot. An *added key* is a removed key that decrypts as
-//! part of another key, its *owner*.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +11,8 @@ use keswick_state_machine::{
 };
 
 use super::sides::{Entry, Sides};
-use crate::keys::versions::{erased_first_version, open_version, seal_version};
+use crate::keys::versions::erased_first_version;
+use crate::root_key::records::{open_version, seal_version};
 use crate::root_key::seals::SealError;
 
 impl Sides<'_> {

@@ -1,8 +1,4 @@
 //! What the two sides of a merge, the snapshot and the cluster, have under one name.
-//!
-//! A name has at most one *current* key, and any number of removed ones. An *added key* is a
-//! removed key that decrypts as part of another key, its *owner*. A *source* is an entry of the
-//! snapshot, and its *counterpart* is the cluster's entry that it is compared with.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -12,10 +8,10 @@ use keswick_state_machine::{
     WholeKey,
 };
 
-use crate::keys::versions::open_version;
+use crate::root_key::records::open_version;
 use crate::root_key::seals::{RecordSealer, SealError};
 
-/// Whether clients can use a key or secret.
+/// Whether an [`Entry`] is *in use*, which means that clients can reach it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Usage {
     /// It is current, or added to the current key.
@@ -24,7 +20,15 @@ pub(crate) enum Usage {
     Removed,
 }
 
-/// A current, removed or added key, or a current or removed secret.
+/// A key or a KV secret on one side of a merge. Its *material* is the confidential bytes of its
+/// versions. An entry is one of these:
+///
+/// * *Current*: clients get it under its name. A name has at most one.
+/// * *Removed*: it is deleted, but can be restored until it is *purged*.
+/// * An *added key*: a removed key that an operator has attached to a newer key, its *owner*.
+///
+/// For example, the key `k` is removed by mistake, and a client creates a new `k`. The operator
+/// adds the old key to the new one, so that `k` decrypts the ciphertexts of both.
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) key: WholeKey,
@@ -122,7 +126,9 @@ impl Side<'_> {
 
 /// Both sides of the merge of one name.
 pub(super) struct Sides<'a> {
+    /// Has the *sources*: the entries to merge.
     pub(super) snapshot: Side<'a>,
+    /// Has their [`Counterpart`](super::cases::Counterpart)s.
     pub(super) cluster: Side<'a>,
     pub(super) seals: &'a RecordSealer,
     pub(super) name: &'a str,

@@ -22,7 +22,8 @@ use keswick_state_machine::{
 
 use super::sides::Entry;
 use super::*;
-use crate::keys::versions::{erased_first_version, open_version, seal_version};
+use crate::keys::versions::erased_first_version;
+use crate::root_key::records::{open_version, seal_version};
 use crate::snapshot::restore::loss::{Loss, loss_since};
 use crate::snapshot::restore::merge::{MergeReport, compare};
 use crate::test_samples;

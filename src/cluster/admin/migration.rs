@@ -17,9 +17,9 @@ use keswick_state_machine::{
 };
 use keswick_wire::migration::MigrationReport;
 
-use super::cut_over::{CutOverError, join_truncated};
-use super::roll_back::{RollBackError, RollBackOptions};
-use crate::admin::ClusterAdmin;
+use super::ClusterAdmin;
+use crate::migration::cut_over::{CutOverError, join_truncated};
+use crate::migration::{RollBackError, RollBackOptions};
 
 /// How long a request waits for a migration to end. A migration can't end until all key name locks
 /// are released.

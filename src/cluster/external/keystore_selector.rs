@@ -14,8 +14,8 @@ use keswick_keystore::{
 };
 use keswick_state_machine::{KeyLocation, MigrationStep, State};
 
-use super::pair::{MigrationPair, MigrationSide};
 use crate::error::{KeyLocationMismatch, cluster_unavailable};
+use crate::external::migration_pair::{MigrationPair, MigrationSide};
 use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
