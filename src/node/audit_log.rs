@@ -25,8 +25,8 @@ use keswick_telemetry::metrics::Metrics;
 
 use super::audited_run::{self, AuditedRun};
 use super::error::NodeError;
-use super::startup::waiting::SlowStepNotice;
-use super::startup::writable::check_directory;
+use super::waiting::SlowStepNotice;
+use super::writable::check_directory;
 
 /// How long shutdown waits for key changes from disconnected clients to finish, so that they reach
 /// the audit log. This is half of the 10 s that Docker allows for the whole shutdown.

@@ -20,6 +20,7 @@ mod certificate_issuer;
 mod former_data;
 mod key_shares;
 mod keystore;
+mod level_age;
 mod other_copies;
 mod prepared;
 mod reload;
@@ -60,6 +61,7 @@ pub(crate) use self::prepared::{ClusterStartupSettings, ExternalKeystore, Prepar
 pub(crate) use self::reload::ReloadedClusterSecrets;
 use self::snapshots::SnapshotTask;
 use super::error::NodeError;
+use super::former_directory;
 use super::listen::{bind, start_listening};
 use super::policies;
 use super::secrets::join_secrets::{self, JoinSecrets};
@@ -67,8 +69,7 @@ use super::secrets::node_key;
 use super::secrets::root_key_monitor::{RootKeyMonitor, RootKeySource};
 use super::secrets::root_keys::{ConfiguredRootKeys, RequiredKeys};
 use super::secrets::unseal::UnwrapRetry;
-use super::startup::level_age;
-use super::startup::waiting::{SlowStepNotice, retry_while_unavailable};
+use super::waiting::{SlowStepNotice, retry_while_unavailable};
 
 fn root_key_ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()
@@ -96,7 +97,7 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
         crate::allocator::adjust_to_memory_limit();
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks))
             .map_err(|error| to_node_error(error, &path))?;
-        super::startup::former_directory::warn_if_present(&path);
+        former_directory::warn_if_present(&path);
         let level_age = level_age::read(&storage.handle);
         Ok((storage, level_age))
     });
@@ -292,7 +293,7 @@ impl RunningCluster {
         )
         .await?;
 
-        settings.former_directory = super::startup::former_directory::find_any(&path);
+        settings.former_directory = former_directory::find_any(&path);
         if let Some(schedule) = &snapshots
             && state.cluster_id().is_none()
             && !settings.expects_cluster()

@@ -3,6 +3,15 @@
 //! Start with [`PreparedConfig`], which checks and loads all sections of the configuration, and
 //! [`Node`], which starts and reloads them in order. `offline` has the commands that work on the
 //! files of a stopped node.
+//!
+//! A module uses only modules of its own layer or of a lower one, and never in a cycle:
+//!
+//! | layer | modules |
+//! |---|---|
+//! | a whole node | `run`, `offline`, `startup` |
+//! | where the keys are | `key_location`, `member_history`, `cluster`, `secrets`, `keystore` |
+//! | single parts | `audit_log`, `https_server`, `policies`, `routes`, `tls` and all others |
+//! | helpers | `waiting`, `writable`, `former_directory`, `actor_reply`, `error` |
 
 mod actor_reply;
 mod allocator;
@@ -14,6 +23,9 @@ mod dev;
 mod error;
 mod export;
 mod folder_check;
+pub mod former_directory;
+mod https_server;
+mod key_location;
 pub mod keystore;
 mod listen;
 mod logins;
@@ -29,8 +41,9 @@ mod runtime;
 mod secrets;
 mod startup;
 mod tls;
+mod waiting;
+mod writable;
 
-pub use self::startup::former_directory;
 pub use allocator::Allocator;
 pub use dev::{DevCredentials, local_addresses};
 pub use error::NodeError;

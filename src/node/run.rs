@@ -29,14 +29,13 @@ use keswick_keys::gateway::{self, KeyCreationSettings, KeystoreHandle};
 use keswick_telemetry::metrics::{MetricExport, Metrics};
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use self::start::serve;
 use super::actor_reply::send_with_reply;
 use super::audit_log;
 use super::cluster::{ClusterStartupSettings, RunningCluster};
 use super::config_summary::after_reload;
 use super::error::NodeError;
+use super::key_location::{NextKeystore, PreparedKeystore, create_predefined_keys};
 use super::keystore::migration::CurrentMigration;
-use super::keystore::{NextKeystore, PreparedKeystore, create_predefined_keys};
 use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
 use super::startup::prepare::{AppliedSettings, PreparedConfig};

@@ -23,7 +23,7 @@ use keswick_storage::DataDir;
 use keswick_wire::diagnosis::{FormerData, FormerSnapshot, ScheduledSnapshots};
 use tokio::time::{Instant, sleep};
 
-use crate::startup::former_directory;
+use crate::former_directory;
 
 /// Pause between two searches for former data.
 const PAUSE: Duration = Duration::from_secs(1);

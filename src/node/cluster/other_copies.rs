@@ -14,7 +14,7 @@ use keswick_storage::copies_kept_by_repairs;
 use keswick_wire::diagnosis::ScheduledSnapshots;
 use tokio::time::sleep;
 
-use crate::startup::former_directory;
+use crate::former_directory;
 
 /// Pause between two searches.
 const PAUSE: Duration = Duration::from_secs(1);

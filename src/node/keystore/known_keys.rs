@@ -7,7 +7,7 @@ use keswick_keystore::used_directories;
 
 use super::KeystoreOpening;
 use crate::error::NodeError;
-use crate::startup::waiting::retry_while_unavailable;
+use crate::waiting::retry_while_unavailable;
 
 /// Returns the key directory from which the server will serve keys, or `None` for another kind of
 /// keystore.

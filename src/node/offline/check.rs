@@ -26,8 +26,8 @@ use crate::keystore::{MIGRATE_FROM, open};
 use crate::secrets::root_key_file::{plain_copy_warning, read_protections};
 use crate::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use crate::startup::prepare::{NonKeystoreConfig, key_creation_settings};
-use crate::startup::writable::{check_created_directory, check_directory};
 use crate::tls::TlsSettings;
+use crate::writable::{check_created_directory, check_directory};
 use crate::{audit_log, export, listen_address, routes};
 
 /// Key name used to test read permission. This key is never written.

@@ -18,7 +18,6 @@ use keswick_access::audit::actor::AuditConsoleSettings;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::actor::AuthzActor;
 use keswick_access::authz::policy_set::PolicySet;
-use keswick_api::ingress::actor::IngressActor;
 use keswick_api::ingress::listener::Listeners;
 use keswick_api::ingress::tls::TlsState;
 use keswick_api::resources::ResourceFacts;
@@ -30,7 +29,6 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::pulse::ThreadHeartbeat;
 use keswick_base::tasks::task;
-use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_cluster::{InMemoryKeyStore, KeyShareCollector, PolicyAdmin};
 use keswick_keys::cache::KeyCache;
 use keswick_keys::cache::actor::KeyCacheActor;
@@ -46,8 +44,9 @@ use tokio::sync::{Notify, watch};
 use super::{Node, StartupSettings};
 use crate::cluster::RunningCluster;
 use crate::error::NodeError;
+use crate::https_server::serve;
+use crate::key_location::{PreparedKeystore, StartedKeystore};
 use crate::keystore::migration::CurrentMigration;
-use crate::keystore::{PreparedKeystore, StartedKeystore};
 use crate::listen::{self, listen_address};
 use crate::logins::monitor_issuers;
 use crate::logs::Telemetry;
@@ -57,10 +56,6 @@ use crate::startup::restart_check;
 use crate::startup::restarts::RestartRecord;
 use crate::startup::server::{BlockedStartup, StartupServer};
 use crate::{audit_log, member_history, pulse};
-
-/// Maximum number of HTTP workers of a sidecar, which serves only the application beside it. That
-/// is typically a MinIO process, which usually has one connection.
-const SIDECAR_WORKERS: usize = 2;
 
 /// The parts of a node that need no keystore. A node whose startup is blocked has them too.
 struct CommonParts {
@@ -533,27 +528,6 @@ fn export_metrics(
         api.metrics_snapshot_fn(),
         &runtime,
     )?)
-}
-
-/// Starts the HTTPS server for `api` on `listeners`.
-pub(crate) fn serve(
-    listeners: Listeners,
-    api: Api,
-    tls: Published<TlsState>,
-    exit_guard: ActorExitGuard,
-) -> Result<Addr<IngressActor>, NodeError> {
-    let threads = ThreadCounts::detect(if api.gateway.is_sidecar() {
-        SIDECAR_WORKERS
-    } else {
-        ThreadCounts::WORKERS_MAX
-    })?;
-
-    IngressActor::start_with(listeners, threads, api, tls, exit_guard).map_err(|source| {
-        NodeError::System {
-            what: "the HTTPS server",
-            source,
-        }
-    })
 }
 
 /// Returns a guard that sends the name `actor` to `deaths` if that component dies.

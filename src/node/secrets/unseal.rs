@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::error::NodeError;
 use crate::keystore::open::wrapping_key;
-use crate::startup::waiting::{NODE_WAITS, WaitLog};
+use crate::waiting::{NODE_WAITS, WaitLog};
 
 /// Maximum pause before a node retries unwrapping its root key. The first pause is
 /// `UNSEAL_PAUSE_MIN`.

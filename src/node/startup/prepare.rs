@@ -37,16 +37,17 @@ use crate::cluster::PreparedCluster;
 use crate::dev::DevCredentials;
 use crate::error::NodeError;
 use crate::export::{self, TelemetryExportSettings};
+use crate::key_location::{PreparedKeyLocation, PreparedKeystore};
+use crate::keystore::KeystoreOpening;
 use crate::keystore::known_keys::{await_known_keys, directory_in_use};
 use crate::keystore::migration::StoreFingerprints;
 use crate::keystore::open::UnconnectedKeystore;
-use crate::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
 use crate::logs::{Telemetry, error_levels, format};
 use crate::secrets::protection::repeated_key_warning;
 use crate::secrets::unseal::ConfigFile;
 use crate::startup::sidecar;
-use crate::startup::waiting::SlowStepNotice;
 use crate::tls::TlsSettings;
+use crate::waiting::SlowStepNotice;
 use crate::{audit_log, config_summary, logins, policies, routes};
 
 /// A validated configuration that is ready to be applied.

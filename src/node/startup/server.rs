@@ -36,7 +36,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::error::NodeError;
-use crate::run::serve;
+use crate::https_server::serve;
 
 /// What blocks the startup of a node.
 pub(crate) enum BlockedStartup {
