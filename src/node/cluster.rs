@@ -21,9 +21,11 @@ mod former_data;
 mod key_shares;
 mod keystore;
 mod level_age;
+mod node_key_file;
 mod other_copies;
 mod prepared;
 mod reload;
+mod sealed_node;
 mod snapshots;
 mod takeover;
 
@@ -55,10 +57,10 @@ use keswick_storage::{NoopDiskHooks, OpenError, Storage};
 use tokio::runtime::Handle;
 
 use self::certificate_issuer::CertificateIssuer;
-use self::key_shares::fetch_root_keys_from_members;
 use self::keystore::check_key_location;
 pub(crate) use self::prepared::{ClusterStartupSettings, ExternalKeystore, PreparedCluster};
 pub(crate) use self::reload::ReloadedClusterSecrets;
+use self::sealed_node::fetch_root_keys_from_members;
 use self::snapshots::SnapshotTask;
 use super::error::NodeError;
 use super::former_directory;
