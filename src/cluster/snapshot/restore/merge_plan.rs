@@ -5,21 +5,7 @@
 //! plans again until none are left.
 //!
 //! Start with [`cases`], which names the situation of each key. [`keys`] and [`secrets`] have the
-//! action for each case. All use these terms:
-//!
-//! | term | meaning |
-//! |---|---|
-//! | source | a key or secret in the snapshot |
-//! | counterpart | the cluster's key or secret that a source is compared with |
-//! | removed | deleted, but restorable until it is *purged* |
-//! | current | the key that clients get under the name; a name has at most one |
-//! | added key | a removed key that an operator has attached to a newer key, its *owner* |
-//! | in use | current, or added to the current key |
-//! | material | the confidential bytes of a version |
-//! | secret | a KV secret |
-//!
-//! For example, the key `k` is removed by mistake, and a client creates a new `k`. The operator
-//! adds the old key to the new one, so that `k` decrypts the ciphertexts of both.
+//! action for each case. They work on an [`Entry`](sides::Entry) of each of the two [`Sides`].
 
 mod cases;
 mod conflict;

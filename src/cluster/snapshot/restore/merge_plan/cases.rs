@@ -1,11 +1,4 @@
-//! Names the situation of each key or secret of the snapshot. Nothing here changes a plan.
-//!
-//! A *source* is a key or secret in the snapshot, and its *counterpart* is the one in the cluster
-//! that it is compared with. *Material* is the confidential bytes of a version. An *added key* is a
-//! removed key that decrypts as part of another key, its *owner*.
-//!
-//! A name has at most one *current* key, and may also have removed keys. A key is *in use* if it is
-//! current, or added to the current key. An [`Entry`] is any of these keys, on either side.
+//! Names the situation of each [`Entry`] of the snapshot. Nothing here changes a plan.
 
 use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_state_machine::{ADDED_KEYS_MAX, RequestId};
@@ -14,7 +7,7 @@ use super::key_comparison::{diverged_versions, is_same_key};
 use super::sides::{Entry, Sides, Usage};
 use crate::root_key::seals::SealError;
 
-/// The result of the search for a source's counterpart.
+/// The cluster's entry that a [source](Sides::snapshot) is compared with.
 pub(super) enum Counterpart<'a> {
     /// The cluster has the same key or secret. Either side may have further versions.
     Same(&'a Entry),

@@ -1,5 +1,4 @@
-//! Compares the material (the confidential bytes) of a key in the snapshot, the *source*, with that
-//! of a key in the cluster, its *counterpart*.
+//! Compares the material of an [`Entry`] of the snapshot with that of its counterpart.
 
 use std::collections::BTreeSet;
 

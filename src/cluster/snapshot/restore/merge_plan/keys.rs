@@ -1,17 +1,10 @@
-//! Plans the merge of a key, with one action for each of its [`Case`]s.
-//!
-//! A *source* is a key in the snapshot, and its *counterpart* is the key in the cluster that it is
-//! compared with. The merge plans again after it has committed a plan, so the next plan can finish
-//! what this one leaves out.
-//!
-//! A *removed* key is deleted, but can be restored until it is *purged*. If a newer key has taken
-//! its name, an operator can make the removed key a *part* of that key, its *owner*, so that old
-//! ciphertexts still decrypt. Other modules call a part an "added key".
+//! Plans the merge of a key, with one action for each of its [`Case`]s. The merge plans again after
+//! it has committed a plan, so the next plan can finish what this one leaves out. The *parts* of a
+//! key are its added keys, see [`Entry`].
 //!
 //! A plan has steps, and records what the cluster lacks or has deleted. From that, callers
 //! decide whether the snapshot is still needed. A gap matters more for a key in use than for a
-//! removed one, so each finding comes with a [`Usage`]. A key is in use if it is the current key of
-//! its name, or a part of that key.
+//! removed one, so each finding comes with a [`Usage`].
 
 use std::collections::BTreeSet;
 

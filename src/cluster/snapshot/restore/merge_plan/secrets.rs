@@ -1,11 +1,7 @@
 //! Plans the merge of a KV secret.
 //!
-//! A *source* is a secret in the snapshot, and its *counterpart* is the secret in the cluster that
-//! it is compared with. *Material* is the values of a secret's versions.
-//!
-//! A path has at most one *current* secret, and may also have *removed* ones, which can be restored
-//! until they are *purged*. A single version is *readable* until a client deletes it. It is
-//! *erased* once its value is gone for good.
+//! Each secret of a path is an [`Entry`]. A single version is *readable* until a client deletes it.
+//! It is *erased* once its value is gone for good.
 //!
 //! Secrets are stored like keys, so the operations and fields here are named after keys.
 //!
