@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::arn::{ALIAS_PREFIX, ArnScope, key_arn};
 use super::call::AwsOperation;
-use super::json;
+use super::reply::json;
 use super::signing_keys::purpose_fields;
 use crate::context::Api;
 use crate::handlers::key::listing_reply;

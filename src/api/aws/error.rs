@@ -8,8 +8,8 @@ use keswick_keys::KeyError;
 use keswick_keystore::StoreError;
 use keswick_wire::aws_kms::AwsError;
 
-use super::aws_json_reply;
 use super::call::AwsOperation;
+use super::reply::aws_json_reply;
 use crate::message::error::ApiError;
 use crate::message::error_reply::status_and_message;
 use crate::message::reply::Reply;

@@ -4,77 +4,42 @@
 //! The request body names the key, and the signature that identifies the client covers the body.
 //! The body is therefore read before authorization. After that, the request is handled like a KES
 //! request: policies, audit records, metrics and traces see the operation's KES path.
-//!
-//! A client's access key ID is its identity. Its secret is not stored, but derived as an HMAC with
-//! the key `aws_kms.clients_key`. After the secrets are replaced, the old ones work for a while.
 
 mod aliases;
 mod arn;
+mod authentication;
 mod blob;
 mod call;
+mod client_secrets;
 mod description;
 mod error;
 mod keys;
+mod receive;
+mod reply;
 mod signature;
 mod signing_keys;
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use keswick_access::audit::Detail;
-use keswick_access::{Access, AuthenticationError, Peer};
-use keswick_base::clock::Timestamp;
-use keswick_base::identity::Identity;
-use keswick_base::name::KeyName;
-use keswick_base::secret::{SecretBytes, SecretString};
-use keswick_crypto::signing_secret::{SecretAge, is_created_by_server, secret_of};
-use keswick_keys::{Hmac, HmacWithCreator, KeyError, MacWithCreator};
+use keswick_access::{Access, Peer};
+use keswick_crypto::signing_secret::SecretAge;
+use keswick_keys::KeyError;
 use keswick_telemetry::metrics::Rejection;
-use keswick_wire::aws_kms::{AwsCryptoResponse, AwsRequest};
-use keswick_wire::diagnosis::ClientProblemKind;
 
+use self::authentication::{SignatureFailure, authenticate_client, signing_peer};
 use self::call::{AwsOperation, OPERATIONS, Target};
-use self::signature::{Authorization, SignedRequest};
+use self::receive::{ParsedRequest, body_limit, receive_request};
 use crate::context::Api;
-use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::message::error::ApiError;
 use crate::message::incoming::{Body, BodyReceiver, Client, ReceivedBody, RequestHead};
 use crate::message::reply::Reply;
 use crate::request::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
-use crate::request::key_problems::report_unrouted;
 use crate::request::routed_request::RoutedRequest;
 use crate::route::{Operation, Route, index_of};
 use crate::route_list::{FrontEnd, ListedRoute};
 #[cfg(test)]
 pub(crate) use signature::sign_request;
-
-/// Maximum size of a request body without a ciphertext or signature.
-const BODY_BYTES_MAX: usize = 64 << 10;
-
-/// The header that names the operation.
-const TARGET_HEADER: &str = "x-amz-target";
-
-/// A request whose body has been read.
-struct ParsedRequest {
-    aws_operation: AwsOperation,
-    target: Target,
-    /// The raw body, which the signature covers.
-    bytes: Bytes,
-}
-
-/// Why the signature of a request has identified no client.
-enum SignatureFailure {
-    /// The client has failed to authenticate.
-    Rejected(AuthenticationError),
-    /// This server can't derive the secrets, so it can't verify the signature.
-    SecretsUnavailable(KeyError),
-}
-
-impl From<KeyError> for SignatureFailure {
-    fn from(error: KeyError) -> Self {
-        Self::SecretsUnavailable(error)
-    }
-}
 
 /// Returns whether `head` may belong to an AWS KMS request.
 pub(crate) fn is_aws_request(api: &Api, head: &RequestHead<'_>) -> bool {
@@ -177,89 +142,6 @@ pub(crate) async fn respond(
     .await
 }
 
-/// Reads and parses the body of a request. Returns the error response if the operation is unknown
-/// or the body is invalid.
-async fn receive_request(
-    api: &Api,
-    head: &RequestHead<'_>,
-    client: &Client<'_>,
-    receiver: &mut impl BodyReceiver,
-) -> Result<ParsedRequest, Reply> {
-    let named_operation = head
-        .headers
-        .text(TARGET_HEADER)
-        .and_then(AwsOperation::from_target);
-    let limit = named_operation.map_or(BODY_BYTES_MAX, body_limit);
-    let body = receiver.receive(limit, REQUEST_BODY_TIMEOUT).await;
-    let Some(named_operation) = named_operation else {
-        if let Body::Complete(bytes) = body {
-            Box::pin(report(api, head, client, &bytes, "is not supported")).await;
-        }
-        return Err(error::unknown_operation());
-    };
-
-    let bytes = complete_body(head, body).map_err(|error| named_operation.error_reply(&error))?;
-    let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
-        Box::pin(report(api, head, client, &bytes, "has an invalid body")).await;
-        return Err(named_operation.error_reply(&ApiError::InvalidBody));
-    };
-
-    // `ListAliases` counts as a separate operation if the body names a key.
-    let aws_operation = named_operation.for_request(&fields);
-    Ok(ParsedRequest {
-        aws_operation,
-        target: aws_operation.target(fields),
-        bytes,
-    })
-}
-
-/// Reports the `problem` of a request that has no KES path, if a known client has signed it.
-async fn report(
-    api: &Api,
-    head: &RequestHead<'_>,
-    client: &Client<'_>,
-    body: &[u8],
-    problem: &str,
-) {
-    let signer = authenticate_client(api, head, client, body).await;
-    let target = head.headers.text(TARGET_HEADER).unwrap_or_default();
-    let message = format!("the AWS request '{target:.100}' {problem}");
-    let peer = signing_peer(client, &signer);
-    report_unrouted(api, &peer, ClientProblemKind::InvalidRequest, &message);
-}
-
-/// Returns the peer with the identity of `signer`, and remembers a valid identity for the
-/// connection of `client`.
-fn signing_peer(
-    client: &Client<'_>,
-    signer: &Result<(Identity, SecretAge), SignatureFailure>,
-) -> Peer {
-    let identity = match signer {
-        Ok((identity, _)) => {
-            client.last_token.record_signer(identity);
-            Ok(identity.clone())
-        }
-        Err(SignatureFailure::Rejected(error)) => Err(*error),
-        // An unverified signature identifies no client either.
-        Err(SignatureFailure::SecretsUnavailable(_)) => Err(AuthenticationError::InvalidSignature),
-    };
-    Peer {
-        ip: client.peer.ip,
-        identity,
-    }
-}
-
-/// Returns the bytes of `body`, or the error for a body that has not arrived completely.
-fn complete_body(head: &RequestHead<'_>, body: Body) -> Result<Bytes, ApiError> {
-    match body {
-        _ if head.may_have_lost(&body) => Err(ApiError::LostBody),
-        Body::Complete(bytes) => Ok(bytes),
-        Body::TooLarge | Body::Aborted => Err(ApiError::InvalidBody),
-        Body::TimedOut => Err(ApiError::BodyTimedOut),
-        Body::Overloaded => Err(ApiError::MemoryLimit),
-    }
-}
-
 /// Returns whether `request` decrypts a ciphertext that names no key, such as a ciphertext of
 /// another service.
 fn has_foreign_ciphertext(aws_operation: AwsOperation, request: &RoutedRequest<'_>) -> bool {
@@ -334,124 +216,6 @@ async fn kes_path(
     ([aws_operation.policy_path(), &name].concat(), error)
 }
 
-/// Verifies the request signature, and returns the signer's identity and which of its secrets it
-/// has used.
-async fn authenticate_client(
-    api: &Api,
-    head: &RequestHead<'_>,
-    connection: &Client<'_>,
-    body: &[u8],
-) -> Result<(Identity, SecretAge), SignatureFailure> {
-    let request = SignedRequest {
-        method: head.method,
-        path: head.path,
-        query: head.query.unwrap_or_default(),
-        body,
-        header: &|name| match name {
-            "host" => head.headers.text(name).or(head.authority),
-            name => head.headers.text(name),
-        },
-    };
-
-    let invalid = Err(SignatureFailure::Rejected(
-        AuthenticationError::InvalidSignature,
-    ));
-    let routes = api.routes.load_full();
-    let authorization = (request.header)("authorization").and_then(Authorization::parse);
-    let (Some(settings), Some(authorization)) = (routes.aws(), authorization) else {
-        return invalid;
-    };
-
-    if settings.requires_certificate && !connection.has_certificate() {
-        return Err(SignatureFailure::Rejected(
-            AuthenticationError::NoCertificate,
-        ));
-    }
-    if !settings.accepts_host((request.header)("host").unwrap_or_default()) {
-        return Err(SignatureFailure::Rejected(AuthenticationError::OtherHost));
-    }
-
-    let now = Timestamp::now();
-    if signature::has_skewed_time(&request, now) {
-        return Err(SignatureFailure::Rejected(AuthenticationError::SkewedClock));
-    }
-
-    // The configuration can contain values that are not key hashes, such as `disabled` for the
-    // admin. Reject them as access key IDs.
-    let client = Identity::from(authorization.client);
-    if !client.is_key_hash() {
-        return invalid;
-    }
-    let Some(clients_key) = KeyName::parse(&settings.clients_key) else {
-        return invalid;
-    };
-
-    let secrets = api.keys().aws_secrets(clients_key).await?;
-    for age in [SecretAge::Current, SecretAge::Old] {
-        let Some(message) = secrets.message_for(&client, age) else {
-            continue;
-        };
-
-        let (secret, is_trusted) = derive_secret(api, clients_key, &client, message).await?;
-        if signature::is_authentic(&request, &authorization, &secret, now) {
-            return if is_trusted {
-                Ok((client, age))
-            } else {
-                Err(SignatureFailure::Rejected(
-                    AuthenticationError::UntrustedSecret,
-                ))
-            };
-        }
-    }
-
-    // If this server could not look for newer secrets, the client may have signed with one. Return
-    // the keystore's error then, because clients don't retry after a wrong signature.
-    secrets.check_confirmed()?;
-    invalid
-}
-
-/// Derives a secret of `client` from the HMAC input `message`. Also returns whether the secret can
-/// be trusted.
-///
-/// The secret of an admin is not trusted if an ordinary client has created `clients_key`. That
-/// client may know the key, and could then derive the secret and sign as the admin.
-async fn derive_secret(
-    api: &Api,
-    clients_key: KeyName<'_>,
-    client: &Identity,
-    message: Vec<u8>,
-) -> Result<(SecretString, bool), KeyError> {
-    let keys = api.keys();
-    let hmac = Hmac { message };
-
-    if !api.authorizer.policies().is_any_admin(client) {
-        let mac = keys.hmac_for_server(clients_key, hmac).await?;
-        return Ok((secret_of(&mac.sum), true));
-    }
-
-    let MacWithCreator { mac, created_by } = keys
-        .hmac_for_server(clients_key, HmacWithCreator(hmac))
-        .await?;
-    let is_created_by_admin = api.guard().is_admin(&Identity::from(&*created_by));
-    Ok((
-        secret_of(&mac.sum),
-        is_created_by_admin || is_created_by_server(&created_by),
-    ))
-}
-
-/// Returns the maximum body size of `operation`.
-///
-/// A client must be able to send back every ciphertext or signature that it has received, even if
-/// its JSON encoder escapes `+` and `/`. Such requests therefore have higher limits. The factors
-/// are rough upper bounds, and don't reflect which of these requests is larger.
-fn body_limit(operation: AwsOperation) -> usize {
-    match operation {
-        AwsOperation::ReEncrypt => 3 * BODY_BYTES_MAX,
-        AwsOperation::Decrypt | AwsOperation::Verify => 4 * BODY_BYTES_MAX,
-        _ => BODY_BYTES_MAX,
-    }
-}
-
 impl FrontEndOperation for AwsOperation {
     fn body_bytes_max(self, _route: &Route) -> usize {
         body_limit(self)
@@ -474,16 +238,4 @@ impl FrontEndOperation for AwsOperation {
         let body = serde_json::from_slice(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
         keys::handle_operation(api, request, self, body).await
     }
-}
-
-fn json(body: &serde_json::Value) -> Reply {
-    aws_json_reply(Bytes::from(body.to_string()))
-}
-
-fn key_result_reply(response: &AwsCryptoResponse<'_>) -> Reply {
-    aws_json_reply(Bytes::from_owner(SecretBytes::new(response.to_json())))
-}
-
-fn aws_json_reply(body: Bytes) -> Reply {
-    Reply::with_content_type("application/x-amz-json-1.1", body)
 }

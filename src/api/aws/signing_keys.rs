@@ -15,7 +15,7 @@ use keswick_wire::signing::SignatureRequest;
 use serde_json::{Value, json};
 
 use super::call::AwsOperation;
-use super::json;
+use super::reply::json;
 use crate::context::Api;
 use crate::message::error::ApiError;
 use crate::message::reply::Reply;
