@@ -1,27 +1,14 @@
-//! Trait for calling other nodes. The transport implements it over the network, and tests implement
-//! it with direct calls.
-
-use std::future::Future;
-use std::pin::Pin;
-use std::time::Duration;
+//! What nodes tell each other in calls, independent of the encoding.
 
 use keswick_base::phase::Phase;
 use keswick_crypto::at_rest::{ClusterId, Epoch, RootKeyId};
-use keswick_state_machine::Command;
 use keswick_state_machine::level::Level;
 use keswick_storage::{LogId, Member, NodeId};
-use keswick_wire::diagnosis::{NodeReport, ReportScope};
 
-use crate::election::pre_vote::PreVoteReply;
-use crate::error::{ClusterError, ProposeError};
 use crate::levels::LevelSupport;
 use crate::members::settings::MemberSettings;
 use crate::members::snapshot_status::SnapshotStatus;
-use crate::requests::messages::CommittedBatch;
 use crate::view::OtherCopies;
-
-/// Future returned by a call to another node.
-pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Random number that distinguishes a node's process from one that runs on a copy of its data
 /// directory.
@@ -130,95 +117,4 @@ impl NodeDescription {
         let is_ready = self.phase.is_empty() || self.phase == Phase::Ready.as_str();
         is_ready && self.support.level >= level && !self.is_disk_full
     }
-}
-
-/// Calls to other nodes. Each call ends within its `timeout`.
-///
-/// If the called node can't be reached, the error is [`ClusterError::LeaderUnreachable`], even if
-/// that node is not the leader.
-pub(crate) trait PeerClient: Send + Sync + 'static {
-    /// Queries the status of whichever node listens at `address`. The `timeout` doesn't include
-    /// this process's first DNS lookup of the host, so that a slow lookup doesn't make a running
-    /// node seem stopped.
-    fn describe<'a>(
-        &'a self,
-        address: &'a str,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>>;
-
-    /// Queries the status of the member `node`, reusing the existing connection to it.
-    fn describe_member<'a>(
-        &'a self,
-        node: NodeId,
-        member: &'a Member,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>>;
-
-    /// Requests the facts about the member `node` for a diagnosis. Returns `None` if the member
-    /// doesn't respond, or is starting or stopping.
-    fn report<'a>(
-        &'a self,
-        node: NodeId,
-        member: &'a Member,
-        scope: ReportScope,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Option<NodeReport>>;
-
-    /// Forwards `command` to `leader`, which writes it to the log.
-    fn propose<'a>(
-        &'a self,
-        leader: NodeId,
-        member: &'a Member,
-        command: &'a Command,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<CommittedBatch, ProposeError>>;
-
-    /// Asks the leader for the read index: the log ID that a node must have applied before it can
-    /// serve a linearizable read.
-    fn read_index<'a>(
-        &'a self,
-        leader: NodeId,
-        member: &'a Member,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<Option<LogId>, ClusterError>>;
-
-    /// Asks `node` whether it would vote for this node, whose log ends with `last_log_id`.
-    fn pre_vote<'a>(
-        &'a self,
-        node: NodeId,
-        member: &'a Member,
-        last_log_id: Option<LogId>,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<PreVoteReply, ClusterError>>;
-
-    /// Waits until the process of `node` seems to have exited: a connection to it has closed, and
-    /// its machine refuses a new one. Timeouts and other errors don't count, because the network or
-    /// a busy machine may cause them.
-    fn until_exited<'a>(&'a self, node: NodeId, member: &'a Member) -> PeerFuture<'a, ()>;
-
-    /// Asks the follower `node` to stop following its leader, so that it can vote for the next
-    /// candidate.
-    fn forget_leader<'a>(
-        &'a self,
-        node: NodeId,
-        member: &'a Member,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<(), ClusterError>>;
-
-    /// Notifies `node` that it was removed from the cluster, and waits until it has handled the
-    /// notification.
-    fn notify_removal<'a>(
-        &'a self,
-        node: NodeId,
-        member: &'a Member,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<(), ClusterError>>;
-
-    /// Asks `node` to campaign immediately.
-    fn trigger_election<'a>(
-        &'a self,
-        node: NodeId,
-        member: &'a Member,
-        timeout: Duration,
-    ) -> PeerFuture<'a, Result<(), ClusterError>>;
 }

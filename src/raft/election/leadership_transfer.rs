@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use crate::election::Elections;
 use crate::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
 use crate::peers::NodeDescription;
-use crate::peers::PeerClient;
 use crate::requests::retry::until_view_changes;
 use crate::settings::LEASE_MARGIN;
 use crate::view::MemberView;

@@ -13,7 +13,7 @@ use openraft::RaftMetrics;
 use tokio::time::Instant;
 
 use crate::error::{ClusterError, RespondingVoterCount};
-use crate::peers::PeerClient;
+use crate::transport::dial::Dialer;
 
 /// Number of failed pre-votes after which a node campaigns even if the voters can't connect to it.
 /// By then, a better candidate is unlikely to appear.
@@ -91,7 +91,7 @@ impl Electorate {
     /// `lease` is the leader's lease, and `refusals` is the number of consecutive failed pre-votes.
     pub(crate) async fn run_pre_vote(
         &self,
-        peers: &dyn PeerClient,
+        dialer: &Dialer,
         last_log_id: Option<LogId>,
         lease: Duration,
         refusals: u32,
@@ -108,7 +108,7 @@ impl Electorate {
             .others
             .iter()
             .map(|(id, member)| async move {
-                let reply = peers.pre_vote(*id, member, last_log_id, timeout).await;
+                let reply = dialer.pre_vote(*id, member, last_log_id, timeout).await;
                 (*id, reply)
             })
             .collect();

@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
-use crate::peers::PeerClient;
 use crate::view::MemberView;
 
 /// How often the other members are probed.

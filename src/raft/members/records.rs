@@ -28,7 +28,7 @@ use super::withdrawals::with_margin;
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::local_node::LocalNode;
-use crate::peers::{NodeDescription, PeerClient};
+use crate::peers::NodeDescription;
 use crate::requests::propose::{Writes, new_proposals};
 
 impl LocalNode {

@@ -14,7 +14,7 @@ use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMemb
 
 use crate::members::Members;
 use crate::members::survey::MemberResponse;
-use crate::peers::{NodeDescription, NodeRef, PeerClient};
+use crate::peers::{NodeDescription, NodeRef};
 use crate::view::MemberView;
 
 impl Members {
@@ -49,12 +49,12 @@ impl Members {
         scope: ReportScope,
         timeout: Duration,
     ) -> SurveyedMember {
-        let peers = &self.dialer;
+        let dialer = &self.dialer;
         // Query the status at the same time. A starting node provides a status but no report, and
         // the query opens a new connection, which yields the exact cause of a failure.
         let attempts = 1;
-        let status_query = pin!(MemberResponse::query(peers, member, attempts, timeout));
-        let report_query = peers.report(member.id, &member.member, scope, timeout);
+        let status_query = pin!(MemberResponse::query(dialer, member, attempts, timeout));
+        let report_query = pin!(dialer.report(member.id, &member.member, scope, timeout));
 
         // Always wait for the report, but for the status only if there is no report.
         let from_status = |response: MemberResponse| response.into_status().map(partial_report);

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::records::MemberRecorder;
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
-use crate::peers::{NodeDescription, PeerClient};
+use crate::peers::NodeDescription;
 
 /// How often the other members are queried.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);

@@ -16,7 +16,8 @@ use keswick_storage::NodeId;
 use crate::error::ClusterError;
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
-use crate::peers::{NodeDescription, PeerClient};
+use crate::peers::NodeDescription;
+use crate::transport::dial::Dialer;
 use crate::view::{MemberView, ReportedMemberStatus};
 
 /// A member's reason against any step that can't be undone. The messages tell the operator what to
@@ -55,7 +56,7 @@ impl MemberResponse {
     /// Queries `member`, and repeats failed calls until there have been `attempts` calls. Each call
     /// may take `timeout`.
     pub(crate) async fn query(
-        peers: &dyn PeerClient,
+        dialer: &Dialer,
         member: &MemberView,
         attempts: u32,
         timeout: Duration,
@@ -63,12 +64,12 @@ impl MemberResponse {
         let address = &member.member.cluster_address;
         let mut reason = Absence::default();
         for _ in 0..attempts {
-            reason = match peers.describe(address, timeout).await {
+            reason = match dialer.describe(address, timeout).await {
                 Ok(status) if status.id == member.id => return Self::Present(Box::new(status)),
                 // Another node responds at the address, perhaps because members have exchanged
                 // their addresses. A call by ID also tries the address in `cluster.members`.
                 Ok(_) => {
-                    return match peers
+                    return match dialer
                         .describe_member(member.id, &member.member, timeout)
                         .await
                     {
@@ -133,13 +134,9 @@ pub(crate) struct MemberSurvey {
 
 impl MemberSurvey {
     /// Queries `members` concurrently, each up to `attempts` times.
-    pub(crate) async fn run(
-        peers: &dyn PeerClient,
-        members: Vec<MemberView>,
-        attempts: u32,
-    ) -> Self {
+    pub(crate) async fn run(dialer: &Dialer, members: Vec<MemberView>, attempts: u32) -> Self {
         let queries = members.into_iter().map(|member| async move {
-            let response = MemberResponse::query(peers, &member, attempts, DESCRIBE_TIMEOUT).await;
+            let response = MemberResponse::query(dialer, &member, attempts, DESCRIBE_TIMEOUT).await;
             (member, response)
         });
         Self {

@@ -19,7 +19,7 @@ use crate::membership::changes::{
 use crate::membership::majority::VoterChange;
 use crate::membership::wildcard_addresses::check_address;
 use crate::membership::writes::{after_joining, as_write};
-use crate::peers::{NodeDescription, PeerClient};
+use crate::peers::NodeDescription;
 
 impl Membership {
     /// Adds the node at `address` as a learner and, with `as_voter`, makes it a voter once it has

@@ -17,7 +17,6 @@
 pub(super) mod wait_reason;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::absence::{Absence, AbsenceCause};
@@ -36,9 +35,10 @@ use crate::local_node::Raft;
 use crate::membership::bootstrapper::Bootstrapper;
 use crate::membership::changes::MembershipError;
 use crate::membership::wildcard_addresses::check_address;
-use crate::peers::{NodeDescription, NodeRef, PeerClient};
+use crate::peers::{NodeDescription, NodeRef};
 use crate::requests::retry::until_view_changes;
 use crate::settings::Settings;
+use crate::transport::dial::Dialer;
 use crate::view::OtherCopies;
 
 /// Pause between two *rounds*. In each round, a node without data queries all initial members.
@@ -91,7 +91,7 @@ impl Bootstrapper {
 
         let member = settings.member();
         let own = NodeRef::new(self.local.storage.node_id(), &member);
-        let responses = query_founders(settings, own, &self.root_keys.loaded, &self.peers).await;
+        let responses = query_founders(settings, own, &self.root_keys.loaded, &self.dialer).await;
         let members = match next_step(settings, own.id, &responses, BootstrapTrigger::Command) {
             Step::Bootstrap(members) => members,
             Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) => {
@@ -135,12 +135,12 @@ pub(crate) async fn until_member(
     own: NodeRef<'_>,
     root_keys: &Published<Vec<RootKeyId>>,
     settings: &Settings,
-    peers: &Arc<dyn PeerClient>,
+    dialer: &Dialer,
     report: impl Fn(&BootstrapWaitReason),
 ) -> Result<(), ClusterError> {
     let mut rounds = WaitRounds::default();
     while !is_initialized(raft).await? {
-        let responses = query_founders(settings, own, root_keys, peers).await;
+        let responses = query_founders(settings, own, root_keys, dialer).await;
         match next_step(settings, own.id, &responses, BootstrapTrigger::Start) {
             Step::Bootstrap(members) => match raft.initialize(members).await {
                 // `NotAllowed` means that another node has initialized this one in the meantime.
@@ -185,7 +185,7 @@ async fn query_founders(
         member: own,
     }: NodeRef<'_>,
     root_keys: &Published<Vec<RootKeyId>>,
-    peers: &Arc<dyn PeerClient>,
+    dialer: &Dialer,
 ) -> Vec<FounderResponse> {
     let queries = settings.founders.iter().map(|(name, address)| async move {
         if *name == settings.name {
@@ -228,15 +228,16 @@ async fn query_founders(
             };
         }
 
-        let status = peers
-            .describe(address, DESCRIBE_TIMEOUT)
-            .await
-            .map_err(|error| match error {
-                // Calls use this error for any unreachable node. Omit its text "the leader cannot
-                // be reached", because there is no leader yet.
-                ClusterError::LeaderUnreachable(reason) => reason,
-                error => error.to_string().into(),
-            });
+        // Calls use `LeaderUnreachable` for any unreachable node. Omit its text "the leader cannot
+        // be reached", because there is no leader yet.
+        let status =
+            dialer
+                .describe(address, DESCRIBE_TIMEOUT)
+                .await
+                .map_err(|error| match error {
+                    ClusterError::LeaderUnreachable(reason) => reason,
+                    error => error.to_string().into(),
+                });
         FounderResponse {
             name: name.clone(),
             address: address.clone(),

@@ -17,11 +17,12 @@ use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::membership::bootstrap::until_member;
 use crate::membership::bootstrap::wait_reason::BootstrapWaitReason;
-use crate::peers::{NodeRef, PeerClient};
+use crate::peers::NodeRef;
 use crate::requests::propose::{Writes, new_proposals};
 use crate::requests::reads::Reads;
 use crate::requests::retry::until_view_changes;
 use crate::root_keys::RootKeys;
+use crate::transport::dial::Dialer;
 
 /// Waits until this node is a member, and bootstraps the cluster if it has no ID yet. `was_empty`
 /// is whether this node had applied no log entry when it started.
@@ -46,8 +47,8 @@ pub(crate) async fn join_or_bootstrap_cluster(
     let raft = &bootstrapper.local.raft;
     let settings = &bootstrapper.local.settings;
     let root_keys = &bootstrapper.root_keys.loaded;
-    let peers = &bootstrapper.peers;
-    let result = until_member(raft, own, root_keys, settings, peers, report_wait).await;
+    let dialer = &bootstrapper.dialer;
+    let result = until_member(raft, own, root_keys, settings, dialer, report_wait).await;
     bootstrapper.bootstrap_wait.publish(None);
     if let Err(error) = result {
         tracing::error!("{error}");
@@ -129,7 +130,7 @@ pub struct Bootstrapper {
     writes: Arc<Writes>,
     levels: Arc<FeatureLevels>,
     pub(super) root_keys: Arc<RootKeys>,
-    pub(super) peers: Arc<dyn PeerClient>,
+    pub(super) dialer: Dialer,
     /// Why this node is not a member yet. `None` if it is one, or has only just started to wait.
     bootstrap_wait: Published<Option<String>>,
 }
@@ -142,7 +143,7 @@ impl Bootstrapper {
         writes: &Arc<Writes>,
         levels: &Arc<FeatureLevels>,
         root_keys: &Arc<RootKeys>,
-        peers: Arc<dyn PeerClient>,
+        dialer: Dialer,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
@@ -151,7 +152,7 @@ impl Bootstrapper {
             writes: Arc::clone(writes),
             levels: Arc::clone(levels),
             root_keys: Arc::clone(root_keys),
-            peers,
+            dialer,
             bootstrap_wait: Published::new(None),
         })
     }

@@ -21,7 +21,6 @@ use tokio::time::Instant;
 
 use crate::error::ClusterError;
 use crate::limits::{DESCRIBE_TIMEOUT, READ_INDEX_TIMEOUT};
-use crate::peers::PeerClient;
 use crate::recovery::Recovery;
 use crate::view::MemberView;
 
@@ -52,8 +51,7 @@ impl Recovery {
             return false;
         }
 
-        let peers = &self.dialer;
-        peers
+        self.dialer
             .notify_removal(member.id, &member.member, DESCRIBE_TIMEOUT)
             .await
             .is_ok()
@@ -100,9 +98,9 @@ impl Recovery {
     /// Returns whether `other` has a quorum, is ahead of this node's log, and doesn't list this
     /// node as a member.
     async fn denies_membership_with_newer_log(&self, other: &MemberView) -> bool {
-        let peers = &self.dialer;
         let last_index = self.local.last_log_id().map(|log_id| log_id.index);
-        let status = peers
+        let status = self
+            .dialer
             .describe_member(other.id, &other.member, DESCRIBE_TIMEOUT)
             .await;
 
@@ -115,7 +113,8 @@ impl Recovery {
         }
 
         // A member refuses this call with `NotMember` if it doesn't list the caller.
-        let response = peers
+        let response = self
+            .dialer
             .read_index(other.id, &other.member, READ_INDEX_TIMEOUT)
             .await;
         matches!(response, Err(ClusterError::NotMember))
@@ -180,8 +179,8 @@ impl Recovery {
             .voters()
             .filter(|voter| voter.id != view.node_id)
             .map(|voter| {
-                let peers = &self.dialer;
-                peers.read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)
+                self.dialer
+                    .read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)
             })
             .collect();
 

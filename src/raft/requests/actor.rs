@@ -20,7 +20,7 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, SpawnHandle,
     WrapFuture,
 };
-use futures_util::future::Either;
+use futures_util::future::{BoxFuture, Either};
 use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, MAILBOX_CAPACITY};
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_state_machine::{Command, Outcome, Proposal, Reply};
@@ -33,7 +33,6 @@ use tracing::{Instrument as _, Span};
 
 use crate::election::leadership_loss::until_leadership_lost;
 use crate::error::{ClusterError, ProposeError};
-use crate::peers::PeerFuture;
 use crate::requests::messages::{CommittedBatch, Propose, Stop, are_revocations};
 use crate::stats::RaftStats;
 
@@ -54,7 +53,7 @@ const PROPOSALS_WAITING_MAX: usize = 8 << 10;
 
 type Raft = openraft::Raft<TypeConfig>;
 
-type ForwardFuture = PeerFuture<'static, Result<CommittedBatch, ProposeError>>;
+type ForwardFuture = BoxFuture<'static, Result<CommittedBatch, ProposeError>>;
 
 /// Function that forwards a command to the given leader, with a timeout.
 pub(crate) type ForwardFn =

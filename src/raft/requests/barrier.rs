@@ -24,10 +24,10 @@ use tokio::time::Instant;
 use crate::error::ClusterError;
 use crate::limits::READ_INDEX_TIMEOUT;
 use crate::local_node::Raft;
-use crate::peers::PeerClient;
 use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::requests::query_batcher::QueryBatcher;
 use crate::requests::retry::LeaderRetryPolicy;
+use crate::transport::dial::Dialer;
 use crate::view::{ClusterView, QuorumContactTracker};
 
 /// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat
@@ -98,7 +98,7 @@ impl CacheCatchUpTracker {
 #[derive(Clone)]
 pub(crate) struct BarrierParts {
     pub(crate) leadership: QueryBatcher<Option<LogId>>,
-    pub(crate) peers: Arc<dyn PeerClient>,
+    pub(crate) dialer: Dialer,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
     pub(crate) storage: StorageHandle,
     pub(crate) contact: Arc<QuorumContactTracker>,
@@ -198,7 +198,7 @@ impl BarrierParts {
                     views.wait_for(|view| view.leader.as_ref().is_some_and(|(new, _)| new != id));
                 tokio::select! {
                     biased;
-                    index = self.peers.read_index(*id, member, timeout) => index,
+                    index = self.dialer.read_index(*id, member, timeout) => index,
                     _ = new_leader => Err(ClusterError::NotLeader),
                 }
             }

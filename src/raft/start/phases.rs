@@ -32,7 +32,6 @@ use crate::members::settings::watch_members;
 use crate::membership::Membership;
 use crate::membership::bootstrapper::Bootstrapper;
 use crate::membership::joint_consensus::finish_membership_changes;
-use crate::peers::PeerClient;
 use crate::recovery::Recovery;
 use crate::recovery::departure::{watch_exclusion, watch_leader_rejection, watch_removal};
 use crate::recovery::duplicate::watch_for_duplicates;
@@ -113,7 +112,6 @@ impl Transport {
 pub(super) struct Core {
     transport: Transport,
     local: Arc<LocalNode>,
-    peers: Arc<dyn PeerClient>,
     campaigns: CampaignController,
     stats: Arc<RaftStats>,
     leader_rejection: Arc<LeaderRejectionTracker>,
@@ -138,11 +136,10 @@ impl Core {
         transport: Transport,
         settings: Settings,
     ) -> Self {
-        let peers: Arc<dyn PeerClient> = Arc::new(transport.dialer.clone());
         let timing = settings.election_timing();
         let write_delay = storage.write_delay().clone();
         let campaigns =
-            CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
+            CampaignController::new(raft.clone(), transport.dialer.clone(), timing, write_delay);
 
         let stats = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
@@ -168,7 +165,6 @@ impl Core {
         Self {
             transport,
             local,
-            peers,
             campaigns,
             stats,
             leader_rejection,
@@ -198,7 +194,7 @@ impl Core {
         let barriers = BarrierParts {
             retry_policy: retry_policy.clone(),
             leadership: leadership.clone(),
-            peers: Arc::clone(&self.peers),
+            dialer: self.transport.dialer.clone(),
             view: local.view.clone(),
             storage: local.storage.clone(),
             contact: Arc::clone(&local.contact),
@@ -206,10 +202,10 @@ impl Core {
             leader_rejection: Arc::clone(&self.leader_rejection),
         };
 
-        let forwarder = Arc::clone(&self.peers);
+        let forwarder = self.transport.dialer.clone();
         let forward: ForwardFn = Arc::new(move |(id, member), command, timeout| {
-            let peers = Arc::clone(&forwarder);
-            Box::pin(async move { peers.propose(id, &member, &command, timeout).await })
+            let dialer = forwarder.clone();
+            Box::pin(async move { dialer.propose(id, &member, &command, timeout).await })
         });
         let barriers = barrier_rounds(runtime, barriers);
         let proposer = RaftStoreActor::start_with(
@@ -237,7 +233,6 @@ impl Core {
         can_migrate: Published<bool>,
     ) -> (RaftHandle, Arc<MemberRecorder>) {
         let local = Arc::clone(&self.local);
-        let peers = Arc::clone(&self.peers);
         let dialer = self.transport.dialer.clone();
 
         let members = Members::new(&local, dialer.clone(), can_migrate);
@@ -284,7 +279,13 @@ impl Core {
         let node = RaftHandle::new(Components {
             old_records: OldRecords::new(&local, &members, &elections, &recovery),
             bootstrapper: Bootstrapper::new(
-                &local, &elections, &reads, &writes, &levels, &root_keys, peers,
+                &local,
+                &elections,
+                &reads,
+                &writes,
+                &levels,
+                &root_keys,
+                dialer.clone(),
             ),
             membership: Membership::new(
                 &local, &members, &elections, &recovery, &reads, &records, dialer,

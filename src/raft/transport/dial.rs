@@ -35,8 +35,7 @@ use tonic::{Response, Status};
 
 use super::channel::{Channel, Connector};
 use super::proto::control_service_client::ControlServiceClient;
-use super::refusal::cluster_error;
-use super::refusal::membership_error;
+use super::refusal::{cluster_error, membership_error};
 use super::tls::ClusterTls;
 use super::{convert, proto};
 use crate::error::ClusterError;
@@ -67,6 +66,9 @@ pub(crate) trait DialAddressMapper: Send + Sync + 'static {
 }
 
 /// Calls other nodes. Clones share the connections.
+///
+/// Each call ends within its `timeout`. If the called node can't be reached, the error is
+/// [`ClusterError::LeaderUnreachable`], even if that node is not the leader.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     /// ID with which this process identifies itself to other nodes.
@@ -192,8 +194,9 @@ impl Dialer {
     {
         let links = self.links(node.id, node.member);
         let rpc = |channel| rpc(client(channel));
-        // Opening the connection may take up the whole timeout.
-        links.calls.call(timeout, timeout, rpc).await
+        // Opening the connection may take up the whole timeout. The box keeps the futures of all
+        // callers small.
+        Box::pin(links.calls.call(timeout, timeout, rpc)).await
     }
 
     /// Asks `node` to connect to this process. Returns why it can't, or `None` if it can or runs an

@@ -52,7 +52,7 @@ impl CampaignController {
                 let Some((id, member)) = leader else {
                     return std::future::pending().await;
                 };
-                self.0.peers.until_exited(id, member).await;
+                self.0.dialer.until_exited(id, member).await;
                 *self.0.leader_exit.lock() = Some(LeaderExit {
                     vote: current.vote,
                     noticed_at: Instant::now(),

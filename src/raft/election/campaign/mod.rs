@@ -42,7 +42,7 @@ use crate::election::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use crate::error::{ClusterError, RespondingVoterCount};
 use crate::limits::LEADER_QUORUM_TIMEOUT;
 use crate::local_node::Raft;
-use crate::peers::PeerClient;
+use crate::transport::dial::Dialer;
 use crate::view::QuorumContactTracker;
 
 /// Placeholder node ID, lower than the ID of every real node.
@@ -93,7 +93,7 @@ pub(crate) struct CampaignController(Arc<Inner>);
 
 struct Inner {
     raft: Raft,
-    peers: Arc<dyn PeerClient>,
+    dialer: Dialer,
     timing: Timing,
     write_delay: WriteDelay,
     /// Shows whether a call from a leader or a candidate is in progress, during which this node
@@ -139,15 +139,10 @@ enum ElectionStep {
 }
 
 impl CampaignController {
-    pub(crate) fn new(
-        raft: Raft,
-        peers: Arc<dyn PeerClient>,
-        timing: Timing,
-        write_delay: WriteDelay,
-    ) -> Self {
+    pub(crate) fn new(raft: Raft, dialer: Dialer, timing: Timing, write_delay: WriteDelay) -> Self {
         Self(Arc::new(Inner {
             raft,
-            peers,
+            dialer,
             timing,
             write_delay,
             calls: RwLock::new(()),
@@ -409,7 +404,7 @@ impl CampaignController {
         let began = Instant::now();
         let last_log_id = self.0.raft.data_metrics().borrow().last_log;
         let outcome = electorate
-            .run_pre_vote(&*self.0.peers, last_log_id, lease, refusals)
+            .run_pre_vote(&self.0.dialer, last_log_id, lease, refusals)
             .await;
         match &outcome {
             PreVoteOutcome::Alone(turnout) => self.record_no_quorum(turnout.clone(), began),
@@ -506,7 +501,7 @@ impl CampaignController {
 
         let began = Instant::now();
         let limit = self.0.timing.lease;
-        match self.0.peers.describe(&member.cluster_address, limit).await {
+        match self.0.dialer.describe(&member.cluster_address, limit).await {
             Ok(status) => status.id != id,
             Err(_) => began.elapsed() < limit,
         }

@@ -156,7 +156,7 @@ impl CampaignController {
             .get_node(&node)
             .ok_or(ClusterError::NotMember)?;
 
-        let status = self.0.peers.describe_member(node, member, timeout).await?;
+        let status = self.0.dialer.describe_member(node, member, timeout).await?;
         match caller.zip(status.process_id) {
             Some((caller, original)) if caller != original => {
                 self.0.copies.record(node, caller, member);

@@ -1,5 +1,4 @@
-//! Implements the `PeerClient` trait over gRPC. It covers all calls between nodes that are not part
-//! of openraft.
+//! Calls to other nodes for their status, proposals, read barriers and elections.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use crate::election::pre_vote::PreVoteReply;
 use crate::error::{ClusterError, ProposeError};
 use crate::levels::LevelSupport;
 use crate::members::settings::MemberSettings;
-use crate::peers::{NodeDescription, NodeRef, PeerClient, PeerFuture};
+use crate::peers::{NodeDescription, NodeRef};
 use crate::requests::messages::CommittedBatch;
 use crate::transport::channel::{Connection, DialError};
 use crate::transport::proto::describe_response::State;
@@ -32,48 +31,49 @@ use crate::view::OtherCopies;
 /// learns that from the error with which this cluster responds to its calls.
 const EXCLUSION_NOTICE_TIME: Duration = Duration::from_secs(3);
 
-impl PeerClient for Dialer {
-    fn describe<'a>(
-        &'a self,
-        address: &'a str,
+impl Dialer {
+    /// Queries the status of whichever node listens at `address`. The `timeout` doesn't include
+    /// this process's first DNS lookup of the host, so that a slow lookup doesn't make a running
+    /// node seem stopped.
+    pub(crate) async fn describe(
+        &self,
+        address: &str,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
-        Box::pin(async move {
-            let (response, certificate_id) = self
-                .describe_address(address, timeout)
-                .await
-                .map_err(|error| cluster_error(&error))?;
-            description(response, certificate_id)
-        })
+    ) -> Result<NodeDescription, ClusterError> {
+        let (response, certificate_id) = Box::pin(self.describe_address(address, timeout))
+            .await
+            .map_err(|error| cluster_error(&error))?;
+        description(response, certificate_id)
     }
 
-    fn describe_member<'a>(
-        &'a self,
+    /// Queries the status of the member `node`, reusing the existing connection to it.
+    pub(crate) async fn describe_member(
+        &self,
         node: NodeId,
-        member: &'a Member,
+        member: &Member,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
-        Box::pin(async move {
-            let request = request_with_timeout(proto::DescribeRequest::default(), timeout);
-            let response = self
-                .control(
-                    NodeRef::new(node, member),
-                    timeout,
-                    |mut client| async move { client.describe(request).await },
-                )
-                .await
-                .map_err(|error| cluster_error(&error))?;
-            description(response, node)
-        })
+    ) -> Result<NodeDescription, ClusterError> {
+        let request = request_with_timeout(proto::DescribeRequest::default(), timeout);
+        let response = self
+            .control(
+                NodeRef::new(node, member),
+                timeout,
+                |mut client| async move { client.describe(request).await },
+            )
+            .await
+            .map_err(|error| cluster_error(&error))?;
+        description(response, node)
     }
 
-    fn report<'a>(
-        &'a self,
+    /// Requests the facts about the member `node` for a diagnosis. Returns `None` if the member
+    /// doesn't respond, or is starting or stopping.
+    pub(crate) async fn report(
+        &self,
         node: NodeId,
-        member: &'a Member,
+        member: &Member,
         scope: ReportScope,
         timeout: Duration,
-    ) -> PeerFuture<'a, Option<NodeReport>> {
+    ) -> Option<NodeReport> {
         let scope = match scope {
             // In the protocol, the default scope stands for the clock alone.
             ReportScope::Clock => Scope::Unspecified,
@@ -92,162 +92,160 @@ impl PeerClient for Dialer {
             timeout,
             |mut client| async move { client.report(request).await },
         );
-        Box::pin(async move {
-            let response = call.await.ok()?;
-            serde_json::from_slice(&response.json).ok()
-        })
+        let response = call.await.ok()?;
+        serde_json::from_slice(&response.json).ok()
     }
 
-    fn propose<'a>(
-        &'a self,
+    /// Forwards `command` to `leader`, which writes it to the log.
+    pub(crate) async fn propose(
+        &self,
         leader: NodeId,
-        member: &'a Member,
-        command: &'a Command,
+        member: &Member,
+        command: &Command,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<CommittedBatch, ProposeError>> {
-        Box::pin(async move {
-            let request = proto::ProposeRequest {
-                command: command.encode()?.into(),
-                timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
-            };
-            let span = call_span("Propose", &member.name, &member.cluster_address);
-            let mut request = request_with_timeout(request, timeout);
-            inject_trace_context(&span, request.metadata_mut());
+    ) -> Result<CommittedBatch, ProposeError> {
+        let request = proto::ProposeRequest {
+            command: command.encode()?.into(),
+            timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+        };
+        let span = call_span("Propose", &member.name, &member.cluster_address);
+        let mut request = request_with_timeout(request, timeout);
+        inject_trace_context(&span, request.metadata_mut());
 
-            let response = self
-                .control(
-                    NodeRef::new(leader, member),
-                    timeout,
-                    |mut client| async move { client.propose(request).await },
-                )
-                .instrument(span.clone())
-                .await
-                .map_err(|error| {
-                    span.record("otel.status_code", "ERROR");
-                    cluster_error(&error)
-                })?;
+        let response = self
+            .control(
+                NodeRef::new(leader, member),
+                timeout,
+                |mut client| async move { client.propose(request).await },
+            )
+            .instrument(span.clone())
+            .await
+            .map_err(|error| {
+                span.record("otel.status_code", "ERROR");
+                cluster_error(&error)
+            })?;
 
-            let Reply(outcomes) = codec::decode(&response.reply)?;
-            let log_id = response.log_id.map(convert::log_id_from);
-            let invalid_response =
-                || ProposeError::InvalidResponse("an entry without a log position".to_owned());
-            Ok(CommittedBatch {
-                outcomes,
-                log_id: log_id.ok_or_else(invalid_response)?,
-            })
+        let Reply(outcomes) = codec::decode(&response.reply)?;
+        let log_id = response.log_id.map(convert::log_id_from);
+        let invalid_response =
+            || ProposeError::InvalidResponse("an entry without a log position".to_owned());
+        Ok(CommittedBatch {
+            outcomes,
+            log_id: log_id.ok_or_else(invalid_response)?,
         })
     }
 
-    fn read_index<'a>(
-        &'a self,
+    /// Asks the leader for the read index: the log ID that a node must have applied before it can
+    /// serve a linearizable read.
+    pub(crate) async fn read_index(
+        &self,
         leader: NodeId,
-        member: &'a Member,
+        member: &Member,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<Option<LogId>, ClusterError>> {
-        Box::pin(async move {
-            let request = request_with_timeout(proto::ReadBarrierRequest {}, timeout);
-            let response = self
-                .control(
-                    NodeRef::new(leader, member),
-                    timeout,
-                    |mut client| async move { client.read_barrier(request).await },
-                )
-                .await
-                .map_err(|error| cluster_error(&error))?;
-            Ok(response.log_id.map(convert::log_id_from))
-        })
+    ) -> Result<Option<LogId>, ClusterError> {
+        let request = request_with_timeout(proto::ReadBarrierRequest {}, timeout);
+        let response = self
+            .control(
+                NodeRef::new(leader, member),
+                timeout,
+                |mut client| async move { client.read_barrier(request).await },
+            )
+            .await
+            .map_err(|error| cluster_error(&error))?;
+        Ok(response.log_id.map(convert::log_id_from))
     }
 
-    fn pre_vote<'a>(
-        &'a self,
+    /// Asks `node` whether it would vote for this node, whose log ends with `last_log_id`.
+    pub(crate) async fn pre_vote(
+        &self,
         node: NodeId,
-        member: &'a Member,
+        member: &Member,
         last_log_id: Option<LogId>,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<PreVoteReply, ClusterError>> {
-        Box::pin(async move {
-            let last_log_id = last_log_id.as_ref().map(convert::log_id_to);
-            let request = request_with_timeout(
-                proto::PreVoteRequest {
-                    last_log_id,
-                    process_id: Some(self.process_id),
-                },
-                timeout,
-            );
+    ) -> Result<PreVoteReply, ClusterError> {
+        let last_log_id = last_log_id.as_ref().map(convert::log_id_to);
+        let request = request_with_timeout(
+            proto::PreVoteRequest {
+                last_log_id,
+                process_id: Some(self.process_id),
+            },
+            timeout,
+        );
 
-            let call = self.control(
-                NodeRef::new(node, member),
-                timeout,
-                |mut client| async move { client.pre_vote(request).await },
-            );
+        let call = self.control(
+            NodeRef::new(node, member),
+            timeout,
+            |mut client| async move { client.pre_vote(request).await },
+        );
 
-            match call.await {
-                Ok(response) => Ok(PreVoteReply {
-                    is_granted: response.granted,
-                    can_reach: response.can_reach,
-                }),
-                Err(error) => Err(cluster_error(&error)),
-            }
-        })
+        match call.await {
+            Ok(response) => Ok(PreVoteReply {
+                is_granted: response.granted,
+                can_reach: response.can_reach,
+            }),
+            Err(error) => Err(cluster_error(&error)),
+        }
     }
 
-    fn until_exited<'a>(&'a self, node: NodeId, member: &'a Member) -> PeerFuture<'a, ()> {
+    /// Waits until the process of `node` seems to have exited: a connection to it has closed, and
+    /// its machine refuses a new one. Timeouts and other errors don't count, because the network or
+    /// a busy machine may cause them.
+    pub(crate) async fn until_exited(&self, node: NodeId, member: &Member) {
         // An exit shows as a connection that closes, followed by a refused attempt to reconnect.
         let links = self.links(node, member);
-        Box::pin(async move { links.calls.until_refused_after_close().await })
+        links.calls.until_refused_after_close().await;
     }
 
-    fn forget_leader<'a>(
-        &'a self,
+    /// Asks the follower `node` to stop following its leader, so that it can vote for the next
+    /// candidate.
+    pub(crate) async fn forget_leader(
+        &self,
         node: NodeId,
-        member: &'a Member,
+        member: &Member,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<(), ClusterError>> {
+    ) -> Result<(), ClusterError> {
         let request = request_with_timeout(proto::ForgetLeaderRequest {}, timeout);
-        without_result(self.control(
+        let call = self.control(
             NodeRef::new(node, member),
             timeout,
             |mut client| async move { client.forget_leader(request).await },
-        ))
+        );
+        without_result(call.await)
     }
 
-    fn notify_removal<'a>(
-        &'a self,
+    /// Notifies `node` that it was removed from the cluster, and waits until it has handled the
+    /// notification.
+    pub(crate) async fn notify_removal(
+        &self,
         node: NodeId,
-        member: &'a Member,
+        member: &Member,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<(), ClusterError>> {
+    ) -> Result<(), ClusterError> {
         let request = request_with_timeout(proto::NotifyRemovalRequest {}, timeout);
-        without_result(self.control(
+        let call = self.control(
             NodeRef::new(node, member),
             timeout,
             |mut client| async move { client.notify_removal(request).await },
-        ))
+        );
+        without_result(call.await)
     }
 
-    fn trigger_election<'a>(
-        &'a self,
+    /// Asks `node` to campaign immediately.
+    pub(crate) async fn trigger_election(
+        &self,
         node: NodeId,
-        member: &'a Member,
+        member: &Member,
         timeout: Duration,
-    ) -> PeerFuture<'a, Result<(), ClusterError>> {
+    ) -> Result<(), ClusterError> {
         let request = request_with_timeout(proto::TriggerElectionRequest {}, timeout);
-        without_result(self.control(
+        let call = self.control(
             NodeRef::new(node, member),
             timeout,
             |mut client| async move { client.trigger_election(request).await },
-        ))
+        );
+        without_result(call.await)
     }
-}
 
-/// Boxes a call whose response has no content.
-fn without_result<'a, T>(
-    call: impl Future<Output = Result<T, CallError>> + Send + 'a,
-) -> PeerFuture<'a, Result<(), ClusterError>> {
-    Box::pin(async move { call.await.map(drop).map_err(|error| cluster_error(&error)) })
-}
-
-impl Dialer {
     /// Queries the status of the node at `address`, and also returns the node ID from its
     /// certificate. Uses a separate connection, because the ID is not known in advance.
     async fn describe_address(
@@ -342,6 +340,11 @@ impl Dialer {
             Err(error) => is_exclusion(&error),
         }
     }
+}
+
+/// Converts the result of a call whose response has no content.
+fn without_result<T>(result: Result<T, CallError>) -> Result<(), ClusterError> {
+    result.map(drop).map_err(|error| cluster_error(&error))
 }
 
 async fn describe_over(

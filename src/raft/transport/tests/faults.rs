@@ -24,7 +24,6 @@ use tokio::sync::watch;
 use super::harness::{Node, rpc_timeout_ms, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::CLUSTER_HANDSHAKES_MAX;
-use crate::peers::PeerClient as _;
 
 const LONG: Duration = Duration::from_secs(30);
 

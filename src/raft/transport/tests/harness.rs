@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use keswick_base::secret::Key256;
 use keswick_base::tasks::task;
-use keswick_crypto::at_rest::RootKeyId;
-use keswick_crypto::at_rest::{Keyring, RootKey};
+use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{
     DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
@@ -40,8 +39,7 @@ use crate::transport::dial::{DialAddressMapper, Dialer, TcpConnector};
 use crate::transport::network::{Network, NodeClient};
 use crate::transport::serve::{ControlRpc, NodeServer, RpcFuture};
 use crate::transport::tls::{Authority, ClusterTls};
-use crate::view::OtherCopies;
-use crate::view::QuorumContactTracker;
+use crate::view::{OtherCopies, QuorumContactTracker};
 
 /// Timeout that is longer than any step of a test may take.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -309,13 +307,16 @@ impl Node {
         let raft = Raft::new(id, Arc::clone(&config), network, log, state)
             .await
             .expect("consensus");
-        let peers = Arc::new(dialer.clone());
         let timing = Timing {
             lease: Duration::from_millis(config.election_timeout_min),
             election_timeout: Duration::from_millis(config.election_timeout_min) * 3,
         };
-        let elections =
-            CampaignController::new(raft.clone(), peers, timing, handle.write_delay().clone());
+        let elections = CampaignController::new(
+            raft.clone(),
+            dialer.clone(),
+            timing,
+            handle.write_delay().clone(),
+        );
         let proposed = Arc::new(Notify::new());
         let server = NodeServer {
             raft: raft.clone(),

@@ -8,7 +8,6 @@ use keswick_storage::{Member, NoopDiskHooks};
 use tokio::net::TcpListener;
 
 use super::harness::{Node, authorities, open};
-use crate::peers::PeerClient as _;
 use crate::transport::key_shares::SealedServer;
 use crate::transport::tls::ClusterTls;
 

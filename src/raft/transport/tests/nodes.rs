@@ -24,7 +24,6 @@ use super::harness::{Node, authorities, rpc_timeout_ms, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
 use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::peers::NodeRef;
-use crate::peers::PeerClient as _;
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::tls::{ClusterTls, placeholder_server_name};
 

@@ -15,7 +15,6 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 
 use super::harness::{Node, form_cluster, keyring, rpc_timeout_ms, within_test_timeout};
-use crate::peers::PeerClient as _;
 
 fn command(ops: impl IntoIterator<Item = Op>) -> Command {
     let proposals = (1..)
