@@ -1,4 +1,4 @@
-//! Errors of proposals, and of reading the snapshot files of members.
+//! Errors of proposals, of membership changes, and of reading the snapshot files of members.
 
 use keswick_base::absence::AbsenceCause;
 pub use keswick_base::cluster_error::{ClusterError, RespondingVoterCount};
@@ -50,4 +50,21 @@ pub enum SnapshotReadError {
     /// The member, or its directory or bucket, has failed.
     #[error("failed to read the snapshot: {0}")]
     Failed(String),
+}
+
+/// Reason why a membership change failed. The messages are written for the operator.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum MembershipError {
+    /// The cluster is unavailable.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// There is no such member.
+    #[error("{0}")]
+    NoSuchMember(String),
+    /// The current membership, or the state of the affected node, doesn't allow the change.
+    #[error("{0}")]
+    Conflict(String),
+    /// The affected node, or a majority of the voters, doesn't respond.
+    #[error("{0}")]
+    Unreachable(String),
 }

@@ -16,11 +16,10 @@ use keswick_state_machine::{MinimumRelease, Op, Outcome, State};
 use tokio::time::Instant;
 
 use crate::election::Elections;
-use crate::error::{ClusterError, ProposeError};
+use crate::error::{ClusterError, MembershipError, ProposeError};
 use crate::local_node::LocalNode;
 use crate::members::Members;
-use crate::membership::changes::MembershipError;
-use crate::peers::NodeDescription;
+use crate::messages::{LevelSupport, NEVER, NodeDescription};
 use crate::recovery::Recovery;
 use crate::requests::propose::Writes;
 use crate::requests::reads::Reads;
@@ -31,21 +30,6 @@ const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Shorter interval between the checks, right after the start and while no clients are served.
 const LEVEL_INTERVAL_SHORT: Duration = Duration::from_millis(200);
-
-/// The delay that a node reports if only an operator may raise the level.
-const NEVER: Duration = Duration::from_secs(u64::MAX);
-
-/// The feature level that a node's release supports.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct LevelSupport {
-    /// Highest supported level.
-    pub(crate) level: Level,
-    /// How long the node has supported this level.
-    pub(crate) age: Duration,
-    /// The node's `cluster.raise_level_after`, or [`NEVER`] if only an operator may raise the
-    /// level.
-    pub(crate) delay: Duration,
-}
 
 /// The current and the next feature level of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

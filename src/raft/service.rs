@@ -16,13 +16,12 @@ use keswick_wire::backup::MemberSnapshots;
 use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 
-use crate::error::{ClusterError, ProposeError, SnapshotReadError};
+use crate::error::{ClusterError, MembershipError, ProposeError, SnapshotReadError};
 use crate::handle::RaftHandle;
-use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::membership::changes::{MembershipError, RemovalRequest};
-use crate::peers::NodeDescription;
-use crate::requests::messages::CommittedBatch;
-use crate::root_keys::request::RootKeyRequest;
+use crate::messages::{
+    CommittedBatch, KeystoreProbeResult, NodeDescription, RemovalRequest, RootKeyRequest,
+    SharedKeystoreChallenge,
+};
 use crate::transport::serve::{ControlRpc, RpcFuture};
 
 impl ControlRpc for RaftHandle {

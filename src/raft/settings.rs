@@ -7,6 +7,8 @@
 //! - 2 times: the latest start of that campaign, including the jitter.
 //! - 5 times: the longest duration of an election.
 
+pub(crate) mod wildcard_addresses;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +18,7 @@ use keswick_crypto::at_rest::ClusterId;
 use keswick_storage::Member;
 use openraft::SnapshotPolicy;
 
-use crate::election::campaign::Timing;
 use crate::limits::{APPEND_ENTRIES_MAX, SNAPSHOT_SEND_TIMEOUT};
-use crate::members::settings::MemberSettings;
 
 /// Settings of a node and its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -173,5 +173,43 @@ impl Settings {
             .validate()
             .map(Arc::new)
             .map_err(|error| TimingError(Box::new(error)))
+    }
+}
+
+/// The settings of one member that concern the whole cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct MemberSettings {
+    /// Value of `cluster.stale_reads`.
+    pub stale_reads: Duration,
+    /// Value of `cluster.keep_deleted`, in hours.
+    pub keep_deleted_hours: u32,
+    /// Value of `cluster.rotate_keys`, in hours, or 0 if it is not set.
+    pub rotate_every_hours: u32,
+}
+
+/// Timeouts for elections.
+#[derive(Clone, Copy)]
+pub(crate) struct Timing {
+    /// How long a node refuses to vote for other nodes after it last heard from a leader.
+    pub(crate) lease: Duration,
+    /// How long the leader must be silent before this node campaigns, if the leader's process may
+    /// still be running.
+    pub(crate) election_timeout: Duration,
+}
+
+impl Timing {
+    /// Returns the pause before the election loop looks again at a situation that is changing.
+    pub(crate) fn short_pause(self) -> Duration {
+        self.lease / 4
+    }
+
+    /// Returns the longest pause between two failed pre-votes.
+    pub(crate) fn pre_vote_pause_max(self) -> Duration {
+        self.lease * 2
+    }
+
+    /// Returns the longest pause between two checks whether a silent leader is down.
+    pub(crate) fn leader_probe_interval(self) -> Duration {
+        self.lease * 3
     }
 }

@@ -16,7 +16,7 @@ use keswick_wire::backup_job::BackupJobTimes;
 use crate::error::{ClusterError, SnapshotReadError};
 use crate::handle::RaftHandle;
 use crate::members::snapshot_status::ConfirmedState;
-use crate::peers::NodeRef;
+use crate::messages::NodeRef;
 
 /// Time that a member gets to list its files. It first makes a read barrier, and then compares its
 /// newest file with the current state, to report whether the file is complete.

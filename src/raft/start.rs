@@ -24,12 +24,11 @@ use crate::handle::RaftHandle;
 use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::membership::bootstrapper::{BootstrapOpFn, join_or_bootstrap_cluster};
-use crate::requests::retry::until_view_changes;
 use crate::settings::{Settings, TimingError};
 use crate::transport::channel::{Connector, Listener};
 use crate::transport::dial::TcpConnector;
-use crate::transport::tls::{Authority, ClusterTls, TlsError};
-use crate::view::{ClusterView, QuorumContactTracker};
+use crate::transport::tls::{ClusterTls, TlsError, authorities};
+use crate::view::{ClusterView, QuorumContactTracker, until_view_changes};
 
 /// Timeout for each step of shutting down a node's Raft instance.
 const RAFT_STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -314,34 +313,6 @@ fn check_member(storage: &StorageHandle, settings: &Settings) -> Result<(), Star
         }),
         _ => Ok(()),
     }
-}
-
-/// Returns the old and new address of each member whose configured address differs from the stored
-/// one, and logs a warning for each. The dialer needs them because, if all nodes have moved, only
-/// the configuration has the new addresses.
-pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec<(String, String)> {
-    let applied = storage.applied().load();
-    let mut moved = Vec::new();
-    for (_, member) in applied.membership.membership().nodes() {
-        let name = &member.name;
-        let stored_address = &member.cluster_address;
-        let Some(configured) = settings.other_address_of(member) else {
-            continue;
-        };
-
-        tracing::warn!(
-            "member {name} has the address {stored_address} in the cluster, but {configured} in \
-             `cluster.members`, which is tried if {stored_address} is unreachable; update the \
-             cluster with `kes cluster join {name} {configured}`, or correct the configuration"
-        );
-        moved.push((stored_address.clone(), configured.clone()));
-    }
-
-    moved
-}
-
-pub(crate) fn authorities(seeds: &[Key256]) -> Result<Vec<Authority>, TlsError> {
-    seeds.iter().map(Authority::derive).collect()
 }
 
 async fn within_stop_timeout<T>(step: impl Future<Output = T>) -> Option<T> {

@@ -12,6 +12,7 @@ use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::level::Level;
 use keswick_storage::{Member, NodeId};
 use openraft::{RaftMetrics, ServerState};
+use tokio::sync::watch;
 
 /// Longest gap after which a new message still proves that this node is in contact with a quorum.
 /// Heartbeats are more frequent, so a longer gap may mean that the process was suspended.
@@ -327,6 +328,25 @@ impl<C: Clock> QuorumContactTracker<C> {
             millis => Some(self.now().saturating_sub(Duration::from_millis(millis - 1))),
         }
     }
+}
+
+/// Waits until this node's view of the cluster changes, or `at_most` has passed.
+pub(crate) async fn until_view_changes(
+    view: &watch::Receiver<Arc<ClusterView>>,
+    at_most: Duration,
+) {
+    let mut view = view.clone();
+    view.mark_unchanged();
+    let changed = async {
+        // After Raft has stopped, the view never changes again. Returning at once would make the
+        // caller's loop spin.
+        if view.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
+
+    // Ignore a timeout: the caller retries in either case.
+    let _ = tokio::time::timeout(at_most, changed).await;
 }
 
 #[cfg(test)]

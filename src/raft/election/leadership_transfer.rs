@@ -17,10 +17,9 @@ use tokio::time::Instant;
 
 use crate::election::Elections;
 use crate::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
-use crate::peers::NodeDescription;
-use crate::requests::retry::until_view_changes;
+use crate::messages::NodeDescription;
 use crate::settings::LEASE_MARGIN;
-use crate::view::MemberView;
+use crate::view::{MemberView, until_view_changes};
 
 /// Timeout for each step of a leadership transfer, such as waiting for the new leader to catch up.
 const TRANSFER_STEP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -128,7 +127,8 @@ pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &M
     // Write no further entries until this function returns, or a transferee behind a slow link
     // would always lack the last one. The pause first waits for the entry in flight. Limit that
     // wait, because the entry may never be committed.
-    let _paused = tokio::time::timeout(TRANSFER_STEP_TIMEOUT, elections.proposer.pause()).await;
+    let _paused =
+        tokio::time::timeout(TRANSFER_STEP_TIMEOUT, elections.log_write_lock.write()).await;
     until_caught_up(elections, transferee).await;
 
     elections.local.raft.runtime_config().heartbeat(false);

@@ -6,66 +6,46 @@
 //! transfers leadership. It first waits until other members have its entries, because some may
 //! exist only on its own disk.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-use keswick_storage::NodeId;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use crate::election::Elections;
 use crate::election::leadership_transfer::{choose_transferee, transfer_leadership_to};
 use crate::limits::VIEW_INTERVAL;
+use crate::transport::network::LogLossTracker;
 use crate::view::{ClusterView, MemberView};
 
 /// Pause between leadership transfers that are triggered by a member's lost log entries.
 const LOG_LOSS_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 
-/// Tracks which members have lost acknowledged log entries while this node was the leader.
-#[derive(Default)]
-pub(crate) struct LogLossTracker {
-    /// Maps each affected member to the last term in which it lost log entries.
-    terms: Mutex<BTreeMap<NodeId, u64>>,
-    loss_detected: Notify,
-}
-
-impl LogLossTracker {
-    /// Records that `node` has lost entries in `term`. Returns whether this is the first report in
-    /// that term.
-    pub(crate) fn record(&self, node: NodeId, term: u64) -> bool {
-        let is_new = self.terms.lock().insert(node, term) != Some(term);
-        if is_new {
-            self.loss_detected.notify_one();
-        }
-        is_new
+/// Returns the voters that can safely take over leadership. A candidate must have lost no
+/// entries, and must have the log up to index `last_index`, where it ended when the loss was
+/// detected.
+///
+/// Returns an empty list if no member has lost entries, or if the candidates and this node are
+/// not yet a majority.
+fn transfer_candidates(
+    log_loss: &LogLossTracker,
+    view: &ClusterView,
+    last_index: u64,
+) -> Vec<MemberView> {
+    let affected = log_loss.members_in(view.term);
+    let has_lost_entries = |member: &MemberView| affected.contains(&member.id);
+    if !view.is_leader() || !view.members.iter().any(has_lost_entries) {
+        return Vec::new();
     }
 
-    /// Returns the voters that can safely take over leadership. A candidate must have lost no
-    /// entries, and must have the log up to index `last_index`, where it ended when the loss was
-    /// detected.
-    ///
-    /// Returns an empty list if no member has lost entries, or if the candidates and this node are
-    /// not yet a majority.
-    fn transfer_candidates(&self, view: &ClusterView, last_index: u64) -> Vec<MemberView> {
-        let terms = self.terms.lock();
-        let has_lost_entries = |member: &MemberView| terms.get(&member.id) == Some(&view.term);
-        if !view.is_leader() || !view.members.iter().any(has_lost_entries) {
-            return Vec::new();
-        }
-
-        let candidates: Vec<_> = view
-            .voters()
-            .filter(|member| member.id != view.node_id)
-            .filter(|member| !has_lost_entries(member))
-            .filter(|member| member.matched.is_some_and(|index| index >= last_index))
-            .cloned()
-            .collect();
-        if 2 * (candidates.len() + 1) > view.voters().count() {
-            candidates
-        } else {
-            Vec::new()
-        }
+    let candidates: Vec<_> = view
+        .voters()
+        .filter(|member| member.id != view.node_id)
+        .filter(|member| !has_lost_entries(member))
+        .filter(|member| member.matched.is_some_and(|index| index >= last_index))
+        .cloned()
+        .collect();
+    if 2 * (candidates.len() + 1) > view.voters().count() {
+        candidates
+    } else {
+        Vec::new()
     }
 }
 
@@ -89,7 +69,7 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
                 tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;
             }
 
-            let transferees = log_loss.transfer_candidates(&elections.local.view(), last_index);
+            let transferees = transfer_candidates(log_loss, &elections.local.view(), last_index);
             if let Some(transferee) = choose_transferee(&elections, transferees.iter()).await {
                 tracing::info!(
                     "transferring leadership to {}, which replicates lost log entries to the \
@@ -111,7 +91,7 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
 
 #[cfg(test)]
 mod tests {
-    use keswick_storage::Member;
+    use keswick_storage::{Member, NodeId};
 
     use super::*;
     use crate::view::Role;
@@ -146,8 +126,7 @@ mod tests {
 
     /// Returns the node to which the leader of [`view`] would transfer leadership, if any.
     fn transferee(log_loss: &LogLossTracker, matched: &[u64]) -> Option<NodeId> {
-        log_loss
-            .transfer_candidates(&view(matched), INDEX_AT_LOSS)
+        transfer_candidates(log_loss, &view(matched), INDEX_AT_LOSS)
             .into_iter()
             .max_by_key(|transferee| transferee.matched)
             .map(|transferee| transferee.id)

@@ -12,11 +12,16 @@ pub(crate) mod unreachable_leader;
 
 use std::sync::Arc;
 
+use tokio::sync::RwLock;
+
 use crate::election::campaign::CampaignController;
-use crate::election::log_loss::LogLossTracker;
 use crate::local_node::LocalNode;
-use crate::requests::actor::Proposer;
 use crate::transport::dial::Dialer;
+use crate::transport::network::LogLossTracker;
+
+/// Lock with which this node's writes as the leader can be paused. Each entry in flight holds it
+/// shared, and a transfer of leadership takes it exclusively.
+pub(crate) type LogWriteLock = Arc<RwLock<()>>;
 
 /// Campaigns for leadership, and transfers it to other members.
 pub(crate) struct Elections {
@@ -24,7 +29,7 @@ pub(crate) struct Elections {
     dialer: Dialer,
     pub(crate) campaigns: CampaignController,
     log_loss: Arc<LogLossTracker>,
-    proposer: Proposer,
+    log_write_lock: LogWriteLock,
 }
 
 impl Elections {
@@ -33,14 +38,14 @@ impl Elections {
         dialer: Dialer,
         campaigns: CampaignController,
         log_loss: Arc<LogLossTracker>,
-        proposer: Proposer,
+        log_write_lock: LogWriteLock,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
             dialer,
             campaigns,
             log_loss,
-            proposer,
+            log_write_lock,
         })
     }
 }

@@ -29,18 +29,6 @@ pub(crate) fn pre_vote_timeout(lease: Duration) -> Duration {
     lease.max(2 * REACH_CANDIDATE_TIMEOUT)
 }
 
-/// A voter's response to a pre-vote (trial election).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PreVoteReply {
-    /// Whether the voter would vote for the candidate. It does if it has no active leader and the
-    /// candidate's log is at least as recent as its own.
-    pub(crate) is_granted: bool,
-    /// Whether the voter has connected to the candidate. A leader must be reachable, because
-    /// followers forward every change to it. A voter that still has a leader, or has a more recent
-    /// log, reports false without trying.
-    pub(crate) can_reach: bool,
-}
-
 /// Result of a pre-vote (trial election).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum PreVoteOutcome {

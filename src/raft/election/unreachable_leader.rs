@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 
 use super::Elections;
 use super::leadership_transfer::give_up_leadership;
-use crate::peers::NodeRef;
+use crate::messages::NodeRef;
 use crate::view::MemberView;
 
 /// Pause between two checks, and the timeout of each.

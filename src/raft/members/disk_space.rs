@@ -11,7 +11,7 @@ use keswick_storage::next_index;
 use crate::error::ClusterError;
 use crate::limits::APPEND_ENTRIES_MAX;
 use crate::members::Members;
-use crate::peers::NodeDescription;
+use crate::messages::NodeDescription;
 
 impl Members {
     /// Checks on the leader that full disks don't keep a change from being committed. Queries the

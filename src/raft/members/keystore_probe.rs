@@ -7,35 +7,7 @@ use std::pin::Pin;
 
 use crate::limits::KEYSTORE_PROBE_TIMEOUT;
 use crate::members::Members;
-use crate::peers::NodeRef;
-
-/// A challenge that a node can only pass if it uses the same external keystore as the sender.
-#[derive(Clone, Default)]
-pub struct SharedKeystoreChallenge {
-    /// Name of a marker file that the sender has just written to the keystore. Empty if the
-    /// keystore doesn't support marker files.
-    pub mark: String,
-    /// Random value that makes each probe unique.
-    pub nonce: Vec<u8>,
-    /// A sample of key names from the keystore, each with proof that the sender knows the key
-    /// material.
-    pub keys: Vec<(String, Vec<u8>)>,
-    /// Whether the sender's keystore is known to have no keys.
-    pub is_empty: bool,
-}
-
-/// A node's response to a keystore probe.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeystoreProbeResult {
-    /// The node uses the same keystore.
-    Same,
-    /// The node uses a different keystore.
-    Other,
-    /// The node can't tell, because there is nothing to compare.
-    Unknown,
-    /// The node doesn't respond, or has not opened its keystore yet.
-    Away,
-}
+use crate::messages::{KeystoreProbeResult, NodeRef, SharedKeystoreChallenge};
 
 /// Future that resolves to the result of a keystore probe.
 pub(crate) type ProbeFuture = Pin<Box<dyn Future<Output = KeystoreProbeResult> + Send>>;

@@ -25,8 +25,9 @@ use crate::members::keystore_probe::ProbeHandler;
 use crate::members::probes::{KnownTime, ReportedPauses, RoundTrips};
 use crate::members::settings::LastReports;
 use crate::members::sites::MissingEntries;
-use crate::members::snapshot_status::{SnapshotFileSource, SnapshotStatus};
+use crate::members::snapshot_status::SnapshotFileSource;
 use crate::members::withdrawals::Checkpoints;
+use crate::messages::SnapshotStatus;
 use crate::transport::dial::Dialer;
 
 /// Queries the other members, and remembers their reports.

@@ -23,13 +23,14 @@ use keswick_storage::{Member, NodeId};
 use tokio::time::Instant;
 
 use super::Members;
-use super::settings::MemberSettings;
 use super::withdrawals::with_margin;
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::local_node::LocalNode;
-use crate::peers::NodeDescription;
-use crate::requests::propose::{Writes, new_proposals};
+use crate::messages::NodeDescription;
+use crate::request_id::new_proposals;
+use crate::requests::propose::Writes;
+use crate::settings::MemberSettings;
 
 impl LocalNode {
     /// Returns the records of the former members that may still serve keys. A former member was

@@ -14,7 +14,7 @@ use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMemb
 
 use crate::members::Members;
 use crate::members::survey::MemberResponse;
-use crate::peers::{NodeDescription, NodeRef};
+use crate::messages::{NodeDescription, NodeRef};
 use crate::view::MemberView;
 
 impl Members {

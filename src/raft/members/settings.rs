@@ -21,24 +21,14 @@ use parking_lot::{Mutex, MutexGuard};
 use super::records::MemberRecorder;
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
-use crate::peers::NodeDescription;
+use crate::messages::NodeDescription;
+use crate::settings::MemberSettings;
 
 /// How often the other members are queried.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often they are queried until each has responded once.
 const FIRST_QUERY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The settings of one member that concern the whole cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct MemberSettings {
-    /// Value of `cluster.stale_reads`.
-    pub stale_reads: Duration,
-    /// Value of `cluster.keep_deleted`, in hours.
-    pub keep_deleted_hours: u32,
-    /// Value of `cluster.rotate_keys`, in hours, or 0 if it is not set.
-    pub rotate_every_hours: u32,
-}
 
 /// What a member reported when it last responded.
 #[derive(Clone, Copy)]

@@ -11,28 +11,7 @@ use keswick_wire::backup_job::BackupJobTimes;
 
 use crate::error::SnapshotReadError;
 use crate::members::Members;
-
-/// One node's part in writing scheduled snapshot files.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct SnapshotStatus {
-    /// Value of `cluster.snapshots.interval`.
-    pub interval_seconds: u64,
-    /// Unix time of the latest file in the node's directory, if there is one.
-    pub latest: Option<i64>,
-    /// Unix time on the node's clock at which it has looked at its directory.
-    pub checked_at: i64,
-    /// Whether the node expects that it can write the next file.
-    pub is_candidate: bool,
-    /// Whether the node is writing a file, or is about to.
-    pub is_writing: bool,
-}
-
-impl SnapshotStatus {
-    /// Returns the age of the latest file in seconds, or `None` if there is no file.
-    pub fn age(&self) -> Option<u64> {
-        Some(u64::try_from(self.checked_at.saturating_sub(self.latest?)).unwrap_or(0))
-    }
-}
+use crate::messages::SnapshotStatus;
 
 /// A state with every change that the cluster had acknowledged at a known time.
 pub struct ConfirmedState {

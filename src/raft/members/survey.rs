@@ -13,10 +13,10 @@ use keswick_base::absence::{Absence, AbsenceCause};
 use keswick_resolver::{Resolver, split_address};
 use keswick_storage::NodeId;
 
-use crate::error::ClusterError;
+use crate::error::{ClusterError, MembershipError};
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
-use crate::peers::NodeDescription;
+use crate::messages::NodeDescription;
 use crate::transport::dial::Dialer;
 use crate::view::{MemberView, ReportedMemberStatus};
 
@@ -40,6 +40,12 @@ pub enum MemberObjection {
     /// A member has found that the named nodes form a second cluster with the same ID.
     #[error("{}", ClusterError::Duplicated(.0.clone()))]
     Duplicated(String),
+}
+
+impl From<MemberObjection> for MembershipError {
+    fn from(objection: MemberObjection) -> Self {
+        Self::Conflict(objection.to_string())
+    }
 }
 
 /// Result of querying one member.

@@ -10,16 +10,14 @@ use keswick_storage::{LogId, Member, NodeId};
 use openraft::ChangeMembers;
 
 use crate::election::leadership_loss::until_leadership_lost;
-use crate::error::ClusterError;
+use crate::error::{ClusterError, MembershipError};
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::membership::Membership;
-use crate::membership::changes::{
-    FormerVoters, MembershipError, log_if_two_voters, membership_error,
-};
+use crate::membership::changes::{FormerVoters, log_if_two_voters, membership_error};
 use crate::membership::majority::VoterChange;
-use crate::membership::wildcard_addresses::check_address;
 use crate::membership::writes::{after_joining, as_write};
-use crate::peers::NodeDescription;
+use crate::messages::NodeDescription;
+use crate::settings::wildcard_addresses::check_address;
 
 impl Membership {
     /// Adds the node at `address` as a learner and, with `as_voter`, makes it a voter once it has

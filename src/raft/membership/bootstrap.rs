@@ -28,18 +28,15 @@ use openraft::error::{InitializeError, RaftError};
 use tokio::time::Instant;
 
 use self::wait_reason::{BootstrapWaitReason, UnreachableFounder, WaitRounds};
-use crate::error::ClusterError;
-use crate::levels::LevelSupport;
+use crate::error::{ClusterError, MembershipError};
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::Raft;
 use crate::membership::bootstrapper::Bootstrapper;
-use crate::membership::changes::MembershipError;
-use crate::membership::wildcard_addresses::check_address;
-use crate::peers::{NodeDescription, NodeRef};
-use crate::requests::retry::until_view_changes;
+use crate::messages::{LevelSupport, NodeDescription, NodeRef};
 use crate::settings::Settings;
+use crate::settings::wildcard_addresses::check_address;
 use crate::transport::dial::Dialer;
-use crate::view::OtherCopies;
+use crate::view::{OtherCopies, until_view_changes};
 
 /// Pause between two *rounds*. In each round, a node without data queries all initial members.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);

@@ -17,12 +17,13 @@ use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::membership::bootstrap::until_member;
 use crate::membership::bootstrap::wait_reason::BootstrapWaitReason;
-use crate::peers::NodeRef;
-use crate::requests::propose::{Writes, new_proposals};
+use crate::messages::NodeRef;
+use crate::request_id::new_proposals;
+use crate::requests::propose::Writes;
 use crate::requests::reads::Reads;
-use crate::requests::retry::until_view_changes;
 use crate::root_keys::RootKeys;
 use crate::transport::dial::Dialer;
+use crate::view::until_view_changes;
 
 /// Waits until this node is a member, and bootstraps the cluster if it has no ID yet. `was_empty`
 /// is whether this node had applied no log entry when it started.

@@ -17,50 +17,14 @@ use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::election::leadership_loss::until_leadership_lost;
-use crate::error::ClusterError;
+use crate::error::{ClusterError, MembershipError};
 use crate::limits::PROPOSE_TIMEOUT;
-use crate::members::survey::MemberObjection;
 use crate::membership::Membership;
 use crate::membership::writes::as_write;
 use crate::view::MemberView;
 
 /// Lock that the leader holds while it changes the membership.
 type MembershipGuard = OwnedMutexGuard<()>;
-
-/// Reason why a membership change failed. The messages are written for the operator.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum MembershipError {
-    /// The cluster is unavailable.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// There is no such member.
-    #[error("{0}")]
-    NoSuchMember(String),
-    /// The current membership, or the state of the affected node, doesn't allow the change.
-    #[error("{0}")]
-    Conflict(String),
-    /// The affected node, or a majority of the voters, doesn't respond.
-    #[error("{0}")]
-    Unreachable(String),
-}
-
-impl From<MemberObjection> for MembershipError {
-    fn from(objection: MemberObjection) -> Self {
-        Self::Conflict(objection.to_string())
-    }
-}
-
-/// Request to remove a member.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct RemovalRequest {
-    pub(crate) name: String,
-    /// If set, the member is removed only if it has this ID. Another node may have taken over the
-    /// name.
-    pub(crate) id: Option<NodeId>,
-    /// Whether to remove the member even if no majority of the remaining voters is available, or if
-    /// a member has a [`MemberObjection`].
-    pub(crate) force: bool,
-}
 
 /// What happens to the members that lose their vote in a membership change.
 #[derive(Clone, Copy, PartialEq, Eq)]

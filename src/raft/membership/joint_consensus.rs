@@ -11,9 +11,10 @@ use keswick_storage::NodeId;
 use openraft::ChangeMembers;
 use tokio::sync::OwnedMutexGuard;
 
+use crate::error::MembershipError;
 use crate::local_node::Raft;
 use crate::membership::Membership;
-use crate::membership::changes::{FormerVoters, MembershipError};
+use crate::membership::changes::FormerVoters;
 
 /// How often a leader checks for a membership change that a former leader left unfinished.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);

@@ -7,13 +7,12 @@ use keswick_base::limits::FORWARD_RETRY_PAUSE;
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 
-use crate::error::ClusterError;
+use crate::error::{ClusterError, MembershipError};
 use crate::limits::PROPOSE_TIMEOUT;
 use crate::membership::Membership;
-use crate::membership::changes::MembershipError;
-use crate::peers::NodeDescription;
+use crate::messages::NodeDescription;
 use crate::requests::retry;
-use crate::view::MemberView;
+use crate::view::{MemberView, until_view_changes};
 
 /// The membership change that is being checked.
 #[derive(Clone, Copy)]
@@ -97,7 +96,7 @@ impl Membership {
             // up.
             match check_availability(&members, voters, change) {
                 Err(_) if Instant::now() < deadline => {
-                    retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await;
+                    until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await;
                 }
                 result => return result.map_err(MembershipError::Conflict),
             }

@@ -11,7 +11,7 @@ mod removal;
 mod replacement;
 mod requests;
 mod roles;
-pub(crate) mod wildcard_addresses;
+mod wildcard_addresses;
 mod writes;
 
 use std::sync::Arc;

@@ -6,14 +6,12 @@ use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_storage::LogId;
 use openraft::ChangeMembers;
 
-use crate::error::ClusterError;
+use crate::error::{ClusterError, MembershipError};
 use crate::membership::Membership;
-use crate::membership::changes::{
-    FormerVoters, MembershipError, RemovalRequest, last_voter_error, log_if_two_voters,
-};
+use crate::membership::changes::{FormerVoters, last_voter_error, log_if_two_voters};
 use crate::membership::majority::VoterChange;
 use crate::membership::writes::as_write;
-use crate::peers::NodeRef;
+use crate::messages::{NodeRef, RemovalRequest};
 use crate::view::MemberView;
 
 impl Membership {

@@ -10,9 +10,9 @@
 
 use keswick_state_machine::{SiteChange, State};
 
+use crate::error::MembershipError;
 use crate::membership::Membership;
-use crate::membership::changes::{MembershipError, RemovalRequest};
-use crate::peers::NodeDescription;
+use crate::messages::{NodeDescription, RemovalRequest};
 use crate::view::MemberView;
 
 impl Membership {

@@ -7,14 +7,13 @@ use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT};
 use keswick_storage::{LogId, Member, NodeId};
 use tokio::time::Instant;
 
-use crate::error::ClusterError;
+use crate::error::{ClusterError, MembershipError};
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::membership::Membership;
-use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::membership::writes::as_write;
-use crate::peers::NodeRef;
+use crate::messages::{NodeRef, RemovalRequest};
 use crate::requests::barrier::until_applied;
-use crate::requests::retry;
+use crate::view::until_view_changes;
 
 /// The node that must make a membership change.
 pub(super) enum Leader {
@@ -154,7 +153,7 @@ impl Membership {
                 None if began.elapsed() > PROPOSE_TIMEOUT || self.has_lost_quorum(began).await => {
                     return Err(self.no_majority_error(ClusterError::NoLeader).await);
                 }
-                None => retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await,
+                None => until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await,
             }
         }
     }

@@ -17,13 +17,13 @@ use keswick_storage::{LogId, NodeId};
 use openraft::ChangeMembers;
 
 use crate::election::leadership_transfer::choose_transferee;
-use crate::error::{ClusterError, ProposeError};
+use crate::error::{ClusterError, MembershipError, ProposeError};
 use crate::membership::Membership;
-use crate::membership::changes::{FormerVoters, MembershipError};
+use crate::membership::changes::FormerVoters;
 use crate::membership::majority::VoterChange;
 use crate::membership::requests::Leader;
 use crate::membership::writes::as_write;
-use crate::peers::NodeRef;
+use crate::messages::NodeRef;
 
 impl Membership {
     /// Makes the voter `name` a learner. Does nothing if it is one.

@@ -5,8 +5,7 @@
 
 use keswick_base::effects::Write;
 
-use crate::error::is_refusal;
-use crate::membership::changes::MembershipError;
+use crate::error::{MembershipError, is_refusal};
 
 /// Parts of the messages with which a leader reports a change that it has begun. Other nodes
 /// receive these errors only as text.

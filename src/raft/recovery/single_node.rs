@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use keswick_base::secret::Key256;
-use keswick_state_machine::MemberRecord;
 use keswick_state_machine::level::OLDEST_SERVED_LEVEL;
-use keswick_state_machine::{Command, Op, Outcome, Proposal, SiteChange, State};
+use keswick_state_machine::{Command, MemberRecord, Op, Outcome, Proposal, SiteChange, State};
 use keswick_storage::{
     DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
 };
@@ -26,14 +25,13 @@ use tokio::runtime::Handle;
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::local_node::Raft;
 use crate::members::survey::{MemberObjection, MemberResponse, MemberSurvey};
-use crate::membership::wildcard_addresses::is_wildcard;
-use crate::requests::propose::request_id;
+use crate::request_id::request_id;
 use crate::settings::Settings;
-use crate::start::authorities;
+use crate::settings::wildcard_addresses::is_wildcard;
 use crate::transport::channel::{Connection, Connector, DialError};
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::network::Network;
-use crate::transport::tls::{ClusterTls, TlsError};
+use crate::transport::tls::{ClusterTls, TlsError, authorities};
 use crate::view::{MemberView, QuorumContactTracker};
 
 /// Number of attempts to reach another member before a recovery considers it lost. A busy member

@@ -27,13 +27,15 @@ use keswick_state_machine::{Command, Outcome, Proposal, Reply};
 use keswick_storage::{Member, NodeId, TypeConfig};
 use keswick_telemetry::traces::context_of;
 use openraft::error::{ClientWriteError, RaftError};
-use tokio::sync::{RwLock, RwLockWriteGuard, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
+use crate::election::LogWriteLock;
 use crate::election::leadership_loss::until_leadership_lost;
 use crate::error::{ClusterError, ProposeError};
-use crate::requests::messages::{CommittedBatch, Propose, Stop, are_revocations};
+use crate::messages::CommittedBatch;
+use crate::requests::messages::{Propose, Stop, are_revocations};
 use crate::stats::RaftStats;
 
 /// Maximum size of the stored key versions that the proposals in one entry move or delete. A single
@@ -63,20 +65,10 @@ pub(crate) type ForwardFn =
 #[derive(Clone)]
 pub(crate) struct Proposer {
     actor: Addr<RaftStoreActor>,
-    log_write_lock: LogWriteLock,
+    pub(crate) log_write_lock: LogWriteLock,
 }
 
-/// Lock with which this node's writes as the leader can be paused. Each entry in flight holds it
-/// shared, and [`Proposer::pause`] takes it exclusively.
-type LogWriteLock = Arc<RwLock<()>>;
-
 impl Proposer {
-    /// Waits until the entries in flight are committed. Further entries wait until the guard is
-    /// dropped.
-    pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
-        self.log_write_lock.write().await
-    }
-
     /// Queues `proposals`, to be forwarded to `leader` if another node is the leader. Once in
     /// flight, proposals are written even if the caller stops waiting. `moved_bytes` is the size of
     /// the stored key versions that they move or delete.

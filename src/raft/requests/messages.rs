@@ -1,13 +1,14 @@
 //! Messages of the actor that batches proposals.
 
 use actix::Message;
-use keswick_state_machine::{Outcome, Proposal};
-use keswick_storage::{LogId, Member, NodeId};
+use keswick_state_machine::Proposal;
+use keswick_storage::{Member, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Span;
 
 use crate::error::ProposeError;
+use crate::messages::CommittedBatch;
 
 /// Asks the actor to append proposals to the log in a batch, or to forward them to the leader.
 #[derive(Message)]
@@ -30,15 +31,6 @@ pub(crate) struct Propose {
 /// Returns whether all of `proposals` only take access away.
 pub(crate) fn are_revocations(proposals: &[Proposal]) -> bool {
     !proposals.is_empty() && proposals.iter().all(|proposal| proposal.op.is_revocation())
-}
-
-/// Proposals that were committed and applied.
-#[derive(Clone, Debug)]
-pub(crate) struct CommittedBatch {
-    /// One outcome per proposal.
-    pub(crate) outcomes: Vec<Outcome>,
-    /// ID of the log entry that contains the proposals.
-    pub(crate) log_id: LogId,
 }
 
 /// Asks the actor to stop accepting proposals. It replies once the pending ones have finished.

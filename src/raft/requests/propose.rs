@@ -11,7 +11,6 @@ use keswick_base::cluster_error::LocalFailure;
 use keswick_base::disk_budget::DiskUse;
 use keswick_base::effects::Write;
 use keswick_base::limits::BATCH_PROPOSALS_MAX;
-use keswick_crypto::random;
 use keswick_state_machine::level::Level;
 use keswick_state_machine::{Op, Outcome, Proposal, RequestId, State};
 use keswick_storage::{Member, NodeId};
@@ -23,10 +22,12 @@ use crate::error::{ClusterError, ProposeError, is_refusal};
 use crate::limits::PROPOSE_TIMEOUT;
 use crate::local_node::LocalNode;
 use crate::members::Members;
+use crate::messages::CommittedBatch;
 use crate::recovery::Recovery;
+use crate::request_id::{new_proposals, request_id};
 use crate::requests::actor::Proposer;
 use crate::requests::barrier::{check_leader_not_behind, until_applied};
-use crate::requests::messages::{CommittedBatch, are_revocations};
+use crate::requests::messages::are_revocations;
 use crate::requests::retry::LeaderRetryPolicy;
 use crate::stats::RaftStats;
 use crate::view::ClusterView;
@@ -340,31 +341,6 @@ fn is_certainly_unwritten(error: &ClusterError, deadline: Instant) -> bool {
         ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_)
     );
     (is_before_deadline && is_disk_error) || is_refusal(error)
-}
-
-/// Wraps each operation in a proposal with a new request ID.
-///
-/// # Errors
-///
-/// If [`request_id`] fails to get random numbers.
-pub fn new_proposals(ops: impl IntoIterator<Item = Op>) -> Result<Vec<Proposal>, ProposeError> {
-    ops.into_iter()
-        .map(|op| request_id().map(|request_id| Proposal { request_id, op }))
-        .collect()
-}
-
-/// Generates a random request ID.
-///
-/// # Errors
-///
-/// If the random number generator fails.
-pub fn request_id() -> Result<RequestId, ProposeError> {
-    let bytes = random::array::<16>()
-        .map_err(|error| ClusterError::Local(LocalFailure::RequestId(Arc::new(error))))?;
-    // `bytes` has exactly 16 bytes, so the fallback is never used.
-    Ok(RequestId::from_be_bytes(
-        *bytes.first_chunk().unwrap_or(&[0; 16]),
-    ))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::election::campaign::CampaignController;
 use crate::error::ClusterError;
 use crate::limits::{MEMBER_SILENCE_MAX, PROPOSE_TIMEOUT};
-use crate::view::ClusterView;
+use crate::view::{ClusterView, until_view_changes};
 
 /// Retry policy for requests to the leader. Clones share their state.
 ///
@@ -150,25 +150,6 @@ pub(crate) async fn wait_if_retryable(
     }
     until_view_changes(view, FORWARD_RETRY_PAUSE).await;
     true
-}
-
-/// Waits until this node's view of the cluster changes, or `at_most` has passed.
-pub(crate) async fn until_view_changes(
-    view: &watch::Receiver<Arc<ClusterView>>,
-    at_most: Duration,
-) {
-    let mut view = view.clone();
-    view.mark_unchanged();
-    let changed = async {
-        // After Raft has stopped, the view never changes again. Returning at once would make the
-        // caller's loop spin.
-        if view.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    };
-
-    // Ignore a timeout: the caller retries in either case.
-    let _ = tokio::time::timeout(at_most, changed).await;
 }
 
 /// Returns whether a retry may succeed shortly. Retrying a change that may have taken effect is

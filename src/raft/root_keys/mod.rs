@@ -13,8 +13,9 @@ use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use crate::local_node::LocalNode;
 use crate::members::Members;
 use crate::requests::reads::Reads;
-use crate::root_keys::request::{KeyShareRequestHandler, RootKeyRequestHandler};
+use crate::root_keys::request::RootKeyRequestHandler;
 use crate::root_keys::used::UsedRootKeys;
+use crate::transport::key_shares::KeyShareRequestHandler;
 use crate::transport::tls::{ClusterTls, TlsError};
 
 /// Tracks which root keys the members have, and responds to their requests for root keys and key

@@ -27,7 +27,7 @@ use crate::election::leadership_transfer::transfer_leadership;
 use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::members::Members;
-use crate::peers::NodeDescription;
+use crate::messages::NodeDescription;
 use crate::recovery::Recovery;
 use crate::view::{MemberView, OtherCopies};
 

@@ -20,33 +20,17 @@ use tokio::runtime::Handle;
 
 use crate::error::ClusterError;
 use crate::limits::DESCRIBE_TIMEOUT;
-use crate::peers::NodeRef;
+use crate::messages::{NodeRef, RootKeyRequest};
 use crate::root_keys::RootKeys;
 use crate::settings::Settings;
-use crate::start::{authorities, moved_members};
-use crate::transport::dial::{DialAddressOverrides, Dialer};
-use crate::transport::key_shares::SealedServer;
-use crate::transport::tls::{ClusterTls, TlsError};
-
-/// Request in which a restarted member asks for a root key that it previously held.
-#[derive(Clone)]
-pub struct RootKeyRequest {
-    /// ID of the requested root key.
-    pub root_key: RootKeyId,
-    /// Public key with which to encrypt the response.
-    pub public: Vec<u8>,
-    /// Proof that the member previously held the root key.
-    pub mark: Vec<u8>,
-}
+use crate::transport::dial::{DialAddressOverrides, Dialer, moved_members};
+use crate::transport::key_shares::{KeyShareRequestHandler, SealedServer};
+use crate::transport::tls::{ClusterTls, TlsError, authorities};
 
 /// Handler for root key requests. Returns `None` if this node lacks the key, or the member's proof
 /// is invalid.
 pub(crate) type RootKeyRequestHandler =
     Box<dyn Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync>;
-
-/// Handler that returns the root key shares entered on this node, encrypted for the requesting
-/// member. Returns `None` if there are none.
-pub type KeyShareRequestHandler = Arc<dyn Fn(&Member, RootKeyId) -> Option<Vec<u8>> + Send + Sync>;
 
 impl RootKeys {
     /// Sets the handler for key share requests from sealed members. Only the first call has an

@@ -15,11 +15,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{StartError, moved_members};
+use super::StartError;
 use crate::election::Elections;
 use crate::election::campaign::CampaignController;
 use crate::election::disk_space::monitor_disk_space;
-use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
+use crate::election::log_loss::transfer_leadership_on_log_loss;
 use crate::election::unreachable_leader::transfer_leadership_if_unreachable;
 use crate::handle::{Components, RaftHandle};
 use crate::hung_disk::log_hung_disk;
@@ -51,8 +51,8 @@ use crate::root_keys::used::run_root_key_recorder;
 use crate::settings::Settings;
 use crate::stats::RaftStats;
 use crate::status::StatusSources;
-use crate::transport::dial::{DialAddressOverrides, Dialer};
-use crate::transport::network::Network;
+use crate::transport::dial::{DialAddressOverrides, Dialer, moved_members};
+use crate::transport::network::{LogLossTracker, Network};
 use crate::transport::serve::NodeServer;
 use crate::transport::tls::ClusterTls;
 use crate::view::{ClusterView, QuorumContactTracker};
@@ -241,7 +241,7 @@ impl Core {
             dialer.clone(),
             self.campaigns.clone(),
             self.transport.log_loss.clone(),
-            queues.proposer.clone(),
+            Arc::clone(&queues.proposer.log_write_lock),
         );
         let recovery = Recovery::new(
             &local,

@@ -38,13 +38,12 @@ use super::proto::control_service_client::ControlServiceClient;
 use super::refusal::{cluster_error, membership_error};
 use super::tls::ClusterTls;
 use super::{convert, proto};
-use crate::error::ClusterError;
+use crate::error::{ClusterError, MembershipError};
 use crate::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
-use crate::membership::changes::{MembershipError, RemovalRequest};
-use crate::peers::{NodeRef, ProcessId};
+use crate::messages::{NodeRef, ProcessId, RemovalRequest};
 use destination::Route;
 use link::{CallError, Link, request_with_timeout};
-pub(crate) use routes::DialAddressOverrides;
+pub(crate) use routes::{DialAddressOverrides, moved_members};
 pub(crate) use tcp::TcpConnector;
 
 /// Maps a node's address to the address to dial. Implemented by [`DialAddressOverrides`] and by

@@ -4,6 +4,7 @@
 //! until it has obtained its root key. A running node serves the shares through [`NodeServer`], and
 //! a sealed node through [`SealedServer`].
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -27,9 +28,12 @@ use super::serve::tcp::builder;
 use super::serve::{NodeServer, caller};
 use super::tls::ClusterTls;
 use crate::error::ClusterError;
-use crate::peers::NodeRef;
-use crate::root_keys::request::KeyShareRequestHandler;
+use crate::messages::NodeRef;
 use crate::transport::refusal::error_status;
+
+/// Handler that returns the root key shares entered on this node, encrypted for the requesting
+/// member. Returns `None` if there are none.
+pub type KeyShareRequestHandler = Arc<dyn Fn(&Member, RootKeyId) -> Option<Vec<u8>> + Send + Sync>;
 
 impl Dialer {
     /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none

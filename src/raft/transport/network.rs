@@ -50,11 +50,9 @@ use super::convert::{self, ConvertError};
 use super::dial::link::{CallError, request_with_timeout};
 use super::dial::{Dialer, NodeLinks};
 use super::proto::raft_service_client::RaftServiceClient;
-use super::recovery_header;
 use super::refusal::{divergence_reason, is_refusal};
-use super::snapshot;
 use super::startup_vote::VoteResponseTracker;
-use crate::election::log_loss::LogLossTracker;
+use super::{recovery_header, snapshot};
 use crate::limits::{
     CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
     CLUSTER_REDIAL_PAUSE_MIN, SNAPSHOT_SEND_TIMEOUT,
@@ -62,6 +60,7 @@ use crate::limits::{
 use crate::view::QuorumContactTracker;
 use committed_entries::{SearchInterrupter, without_committed_entries};
 use full_member::StallInterrupter;
+pub(crate) use lost_entries::LogLossTracker;
 use silence::SilenceTracker;
 
 /// How long a candidate waits for objections from other voters if it, or the node that voted for

@@ -10,8 +10,7 @@ use super::dial::Dialer;
 use super::dial::link::{CallError, request_with_timeout};
 use super::proto;
 use super::proto::probe_keystore_response::Answer;
-use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::peers::NodeRef;
+use crate::messages::{KeystoreProbeResult, NodeRef, SharedKeystoreChallenge};
 
 impl Dialer {
     /// Asks `node` whether it uses the same external keystore.

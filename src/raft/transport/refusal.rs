@@ -14,8 +14,7 @@ use super::convert::ConvertError;
 use super::dial::link::CallError;
 use super::proto::Refusal;
 use super::proto::refusal::Kind;
-use crate::error::{ClusterError, ProposeError};
-use crate::membership::changes::MembershipError;
+use crate::error::{ClusterError, MembershipError, ProposeError};
 
 fn refusal_status(code: Code, kind: Kind, text: String) -> Status {
     let refusal = Refusal {

@@ -8,8 +8,7 @@ use keswick_crypto::at_rest::RootKeyId;
 use super::dial::Dialer;
 use super::dial::link::request_with_timeout;
 use super::proto;
-use crate::peers::NodeRef;
-use crate::root_keys::request::RootKeyRequest;
+use crate::messages::{NodeRef, RootKeyRequest};
 
 impl Dialer {
     /// Requests a root key from `node`. Returns `None` on any failure, because the caller also asks

@@ -44,15 +44,14 @@ use super::refusal::{error_status, no_common_root_key, unavailable_status, wrong
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
-use crate::error::{ClusterError, ProposeError, SnapshotReadError};
+use crate::error::{ClusterError, MembershipError, ProposeError, SnapshotReadError};
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, RESEND_PAUSE};
 use crate::local_node::Raft;
-use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::membership::changes::{MembershipError, RemovalRequest};
-use crate::peers::NodeDescription;
+use crate::messages::{
+    CommittedBatch, KeystoreProbeResult, NodeDescription, RemovalRequest, RootKeyRequest,
+    SharedKeystoreChallenge,
+};
 use crate::recovery::log_divergence::LeaderRejectionTracker;
-use crate::requests::messages::CommittedBatch;
-use crate::root_keys::request::RootKeyRequest;
 use crate::view::QuorumContactTracker;
 
 /// Future returned by an RPC handler.

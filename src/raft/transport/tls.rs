@@ -25,6 +25,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::secret::Key256;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::Keyring;
 use keswick_crypto::random::RandomError;
@@ -493,4 +494,9 @@ fn explain_peer_alert(alert: AlertDescription) -> Option<&'static str> {
         ),
         _ => None,
     }
+}
+
+/// Derives one certificate authority from each of `seeds`.
+pub(crate) fn authorities(seeds: &[Key256]) -> Result<Vec<Authority>, TlsError> {
+    seeds.iter().map(Authority::derive).collect()
 }

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::limits::CLUSTER_NODES_MAX;
-use crate::peers::ProcessId;
+use crate::messages::ProcessId;
 
 /// How long a copy is remembered after it and the original were last seen at the same time.
 const COPY_EXPIRY: Duration = Duration::from_secs(30);

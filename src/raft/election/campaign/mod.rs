@@ -42,6 +42,7 @@ use crate::election::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use crate::error::{ClusterError, RespondingVoterCount};
 use crate::limits::LEADER_QUORUM_TIMEOUT;
 use crate::local_node::Raft;
+use crate::settings::Timing;
 use crate::transport::dial::Dialer;
 use crate::view::QuorumContactTracker;
 
@@ -57,33 +58,6 @@ struct FailedPreVoteStreak {
     last: Instant,
     /// Total duration of the series.
     time: Duration,
-}
-
-/// Timeouts for elections.
-#[derive(Clone, Copy)]
-pub(crate) struct Timing {
-    /// How long a node refuses to vote for other nodes after it last heard from a leader.
-    pub(crate) lease: Duration,
-    /// How long the leader must be silent before this node campaigns, if the leader's process may
-    /// still be running.
-    pub(crate) election_timeout: Duration,
-}
-
-impl Timing {
-    /// Returns the pause before the election loop looks again at a situation that is changing.
-    fn short_pause(self) -> Duration {
-        self.lease / 4
-    }
-
-    /// Returns the longest pause between two failed pre-votes.
-    fn pre_vote_pause_max(self) -> Duration {
-        self.lease * 2
-    }
-
-    /// Returns the longest pause between two checks whether a silent leader is down.
-    fn leader_probe_interval(self) -> Duration {
-        self.lease * 3
-    }
 }
 
 /// Decides whether this node campaigns when it doesn't hear from a leader. Clones share their

@@ -17,9 +17,9 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::RwLockReadGuard;
 
 use super::CampaignController;
-use crate::election::pre_vote::{PreVoteReply, REACH_CANDIDATE_TIMEOUT};
+use crate::election::pre_vote::REACH_CANDIDATE_TIMEOUT;
 use crate::error::ClusterError;
-use crate::peers::ProcessId;
+use crate::messages::{PreVoteReply, ProcessId};
 
 impl CampaignController {
     /// Marks a call from a leader or a candidate as in progress until the guard is dropped. That

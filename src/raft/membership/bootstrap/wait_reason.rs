@@ -9,7 +9,7 @@ use keswick_crypto::at_rest::RootKeyId;
 use tokio::time::Instant;
 
 use super::BOOTSTRAP_PAUSE;
-use crate::membership::wildcard_addresses::WildcardAddress;
+use crate::settings::wildcard_addresses::WildcardAddress;
 
 /// Number of consecutive query rounds that must be blocked for the same reason before that reason
 /// is reported.

@@ -15,8 +15,8 @@ use super::{ForwardFn, Proposer, RaftStoreActor};
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::PROPOSE_TIMEOUT;
 use crate::local_node::Raft;
+use crate::messages::CommittedBatch;
 use crate::requests::actor::GATHER_AFTER;
-use crate::requests::messages::CommittedBatch;
 use crate::stats::RaftStats;
 use crate::transport::tests::harness::{config, open, within_test_timeout};
 

@@ -11,13 +11,11 @@ use tracing::Instrument as _;
 
 use super::Dialer;
 use super::link::{CallError, call_over, request_with_timeout};
-use crate::SnapshotStatus;
-use crate::election::pre_vote::PreVoteReply;
 use crate::error::{ClusterError, ProposeError};
-use crate::levels::LevelSupport;
-use crate::members::settings::MemberSettings;
-use crate::peers::{NodeDescription, NodeRef};
-use crate::requests::messages::CommittedBatch;
+use crate::messages::{
+    CommittedBatch, LevelSupport, NodeDescription, NodeRef, PreVoteReply, SnapshotStatus,
+};
+use crate::settings::MemberSettings;
 use crate::transport::channel::{Connection, DialError};
 use crate::transport::proto::describe_response::State;
 use crate::transport::proto::report_request::Scope;

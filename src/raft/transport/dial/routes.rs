@@ -4,10 +4,11 @@
 
 use std::collections::HashMap;
 
-use keswick_storage::Member;
+use keswick_storage::{Member, StorageHandle};
 
 use super::DialAddressMapper;
-use crate::membership::wildcard_addresses::is_wildcard;
+use crate::settings::Settings;
+use crate::settings::wildcard_addresses::is_wildcard;
 
 /// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The
 /// peer must still prove that it is the intended node.
@@ -67,6 +68,30 @@ impl DialAddressMapper for DialAddressOverrides {
     fn moved_to(&self, address: &str) -> Option<String> {
         self.moved.get(&address.to_ascii_lowercase()).cloned()
     }
+}
+
+/// Returns the old and new address of each member whose configured address differs from the stored
+/// one, and logs a warning for each. The dialer needs them because, if all nodes have moved, only
+/// the configuration has the new addresses.
+pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec<(String, String)> {
+    let applied = storage.applied().load();
+    let mut moved = Vec::new();
+    for (_, member) in applied.membership.membership().nodes() {
+        let name = &member.name;
+        let stored_address = &member.cluster_address;
+        let Some(configured) = settings.other_address_of(member) else {
+            continue;
+        };
+
+        tracing::warn!(
+            "member {name} has the address {stored_address} in the cluster, but {configured} in \
+             `cluster.members`, which is tried if {stored_address} is unreachable; update the \
+             cluster with `kes cluster join {name} {configured}`, or correct the configuration"
+        );
+        moved.push((stored_address.clone(), configured.clone()));
+    }
+
+    moved
 }
 
 #[cfg(test)]

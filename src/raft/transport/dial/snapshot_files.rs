@@ -9,7 +9,7 @@ use keswick_wire::backup_job::BackupJobTimes;
 use super::Dialer;
 use super::link::{CallError, request_with_timeout};
 use crate::error::{ClusterError, SnapshotReadError};
-use crate::peers::NodeRef;
+use crate::messages::NodeRef;
 use crate::transport::proto;
 use crate::transport::refusal::cluster_error;
 

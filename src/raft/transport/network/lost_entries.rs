@@ -1,9 +1,12 @@
 //! Detects a member that has lost log entries that it had acknowledged.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keswick_storage::{LogId, NodeId, TypeConfig};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::NodeClient;
 
@@ -15,6 +18,37 @@ const LOG_LOSS_ELECTION_DELAY: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 #[error("member {0} is missing log entries that it had acknowledged")]
 pub(super) struct LostEntriesError(String);
+
+/// Tracks which members have lost acknowledged log entries while this node was the leader.
+#[derive(Default)]
+pub(crate) struct LogLossTracker {
+    /// Maps each affected member to the last term in which it lost log entries.
+    terms: Mutex<BTreeMap<NodeId, u64>>,
+    /// Notified when a loss is recorded.
+    pub(crate) loss_detected: Notify,
+}
+
+impl LogLossTracker {
+    /// Records that `node` has lost entries in `term`. Returns whether this is the first report in
+    /// that term.
+    pub(crate) fn record(&self, node: NodeId, term: u64) -> bool {
+        let is_new = self.terms.lock().insert(node, term) != Some(term);
+        if is_new {
+            self.loss_detected.notify_one();
+        }
+        is_new
+    }
+
+    /// Returns the members that have last lost entries in `term`.
+    pub(crate) fn members_in(&self, term: u64) -> Vec<NodeId> {
+        let terms = self.terms.lock();
+        terms
+            .iter()
+            .filter(|(_, lost_in)| **lost_in == term)
+            .map(|(node, _)| *node)
+            .collect()
+    }
+}
 
 impl NodeClient {
     /// Records the last log entry that the member has acknowledged. `last_acknowledged` is the

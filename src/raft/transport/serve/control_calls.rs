@@ -18,7 +18,7 @@ use tracing::Instrument as _;
 use super::{NodeServer, with_time_limit};
 use crate::error::{ClusterError, SnapshotReadError};
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, PROPOSE_TIMEOUT};
-use crate::membership::changes::RemovalRequest;
+use crate::messages::RemovalRequest;
 use crate::transport::proto::control_service_server::ControlService;
 use crate::transport::proto::report_request::Scope;
 use crate::transport::refusal::{error_status, excludes_caller};

@@ -6,7 +6,7 @@ use keswick_base::testing::polling;
 use keswick_storage::{NodeId, NoopDiskHooks};
 
 use super::harness::{Node, TEST_TIMEOUT, config, form_cluster, within_test_timeout};
-use crate::peers::ProcessId;
+use crate::messages::ProcessId;
 
 /// Number of failed rounds of pre-votes that a test waits for, to see that no election follows.
 const PRE_VOTE_ROUNDS: usize = 3;

@@ -24,16 +24,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::election::campaign::{CampaignController, Timing};
-use crate::error::{ClusterError, ProposeError};
-use crate::levels::LevelSupport;
+use crate::election::campaign::CampaignController;
+use crate::error::{ClusterError, MembershipError, ProposeError};
 use crate::local_node::Raft;
-use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::membership::changes::{MembershipError, RemovalRequest};
-use crate::peers::NodeDescription;
+use crate::messages::{
+    CommittedBatch, KeystoreProbeResult, LevelSupport, NodeDescription, RemovalRequest,
+    RootKeyRequest, SharedKeystoreChallenge,
+};
 use crate::recovery::log_divergence::LeaderRejectionTracker;
-use crate::requests::messages::CommittedBatch;
-use crate::root_keys::request::RootKeyRequest;
+use crate::settings::Timing;
 use crate::transport::channel::{Connection, Connector, DialError};
 use crate::transport::dial::{DialAddressMapper, Dialer, TcpConnector};
 use crate::transport::network::{Network, NodeClient};

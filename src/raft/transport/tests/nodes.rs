@@ -21,9 +21,8 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::runtime::{Builder, Handle};
 
 use super::harness::{Node, authorities, rpc_timeout_ms, within_test_timeout};
-use crate::error::{ClusterError, ProposeError};
-use crate::membership::changes::{MembershipError, RemovalRequest};
-use crate::peers::NodeRef;
+use crate::error::{ClusterError, MembershipError, ProposeError};
+use crate::messages::{NodeRef, RemovalRequest};
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::tls::{ClusterTls, placeholder_server_name};
 

@@ -1,13 +1,14 @@
 //! What nodes tell each other in calls, independent of the encoding.
 
+use std::time::Duration;
+
 use keswick_base::phase::Phase;
 use keswick_crypto::at_rest::{ClusterId, Epoch, RootKeyId};
+use keswick_state_machine::Outcome;
 use keswick_state_machine::level::Level;
 use keswick_storage::{LogId, Member, NodeId};
 
-use crate::levels::LevelSupport;
-use crate::members::settings::MemberSettings;
-use crate::members::snapshot_status::SnapshotStatus;
+use crate::settings::MemberSettings;
 use crate::view::OtherCopies;
 
 /// Random number that distinguishes a node's process from one that runs on a copy of its data
@@ -117,4 +118,113 @@ impl NodeDescription {
         let is_ready = self.phase.is_empty() || self.phase == Phase::Ready.as_str();
         is_ready && self.support.level >= level && !self.is_disk_full
     }
+}
+
+/// The delay that a node reports if only an operator may raise the level.
+pub(crate) const NEVER: Duration = Duration::from_secs(u64::MAX);
+
+/// The feature level that a node's release supports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LevelSupport {
+    /// Highest supported level.
+    pub(crate) level: Level,
+    /// How long the node has supported this level.
+    pub(crate) age: Duration,
+    /// The node's `cluster.raise_level_after`, or [`NEVER`] if only an operator may raise the
+    /// level.
+    pub(crate) delay: Duration,
+}
+
+/// One node's part in writing scheduled snapshot files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SnapshotStatus {
+    /// Value of `cluster.snapshots.interval`.
+    pub interval_seconds: u64,
+    /// Unix time of the latest file in the node's directory, if there is one.
+    pub latest: Option<i64>,
+    /// Unix time on the node's clock at which it has looked at its directory.
+    pub checked_at: i64,
+    /// Whether the node expects that it can write the next file.
+    pub is_candidate: bool,
+    /// Whether the node is writing a file, or is about to.
+    pub is_writing: bool,
+}
+
+impl SnapshotStatus {
+    /// Returns the age of the latest file in seconds, or `None` if there is no file.
+    pub fn age(&self) -> Option<u64> {
+        Some(u64::try_from(self.checked_at.saturating_sub(self.latest?)).unwrap_or(0))
+    }
+}
+
+/// A voter's response to a pre-vote (trial election).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PreVoteReply {
+    /// Whether the voter would vote for the candidate. It does if it has no active leader and the
+    /// candidate's log is at least as recent as its own.
+    pub(crate) is_granted: bool,
+    /// Whether the voter has connected to the candidate. A leader must be reachable, because
+    /// followers forward every change to it. A voter that still has a leader, or has a more recent
+    /// log, reports false without trying.
+    pub(crate) can_reach: bool,
+}
+
+/// Proposals that were committed and applied.
+#[derive(Clone, Debug)]
+pub(crate) struct CommittedBatch {
+    /// One outcome per proposal.
+    pub(crate) outcomes: Vec<Outcome>,
+    /// ID of the log entry that contains the proposals.
+    pub(crate) log_id: LogId,
+}
+
+/// Request to remove a member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RemovalRequest {
+    pub(crate) name: String,
+    /// If set, the member is removed only if it has this ID. Another node may have taken over the
+    /// name.
+    pub(crate) id: Option<NodeId>,
+    /// Whether to remove the member even if no majority of the remaining voters is available, or if
+    /// a member has a [`MemberObjection`](crate::MemberObjection).
+    pub(crate) force: bool,
+}
+
+/// Request in which a restarted member asks for a root key that it previously held.
+#[derive(Clone)]
+pub struct RootKeyRequest {
+    /// ID of the requested root key.
+    pub root_key: RootKeyId,
+    /// Public key with which to encrypt the response.
+    pub public: Vec<u8>,
+    /// Proof that the member previously held the root key.
+    pub mark: Vec<u8>,
+}
+
+/// A challenge that a node can only pass if it uses the same external keystore as the sender.
+#[derive(Clone, Default)]
+pub struct SharedKeystoreChallenge {
+    /// Name of a marker file that the sender has just written to the keystore. Empty if the
+    /// keystore doesn't support marker files.
+    pub mark: String,
+    /// Random value that makes each probe unique.
+    pub nonce: Vec<u8>,
+    /// A sample of key names from the keystore, each with proof that the sender knows the key
+    /// material.
+    pub keys: Vec<(String, Vec<u8>)>,
+    /// Whether the sender's keystore is known to have no keys.
+    pub is_empty: bool,
+}
+
+/// A node's response to a keystore probe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeystoreProbeResult {
+    /// The node uses the same keystore.
+    Same,
+    /// The node uses a different keystore.
+    Other,
+    /// The node can't tell, because there is nothing to compare.
+    Unknown,
+    /// The node doesn't respond, or has not opened its keystore yet.
+    Away,
 }
