@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use keswick_base::cluster_error::LocalFailure;
 use keswick_base::disk_budget::{DiskBudget, DiskUse};
-use keswick_state_machine::{PolicyChanges, State, VersionChanges};
-use keswick_storage::{DbError, LogId, StorageHandle, TypeConfig};
+use keswick_state_machine::{MemberRecord, PolicyChanges, State, VersionChanges};
+use keswick_storage::{DbError, LogId, NodeId, StorageHandle, TypeConfig};
 use tokio::sync::watch;
 
 use crate::error::ClusterError;
@@ -167,6 +167,27 @@ impl LocalNode {
     /// node then serves no keys.
     pub fn is_outdated(&self) -> bool {
         self.storage.is_outdated()
+    }
+
+    /// Returns the records of the former members that may still serve keys. A former member was
+    /// removed, or was excluded by a disaster recovery. The record of an excluded member remains
+    /// after it has stopped serving, but has no `stale_reads` then.
+    pub fn serving_former_members(&self) -> Vec<MemberRecord> {
+        let applied = self.storage.applied().load();
+        let view = self.view();
+        let is_former = |node| view.members.iter().all(|member| member.id != node);
+        applied
+            .state
+            .member_records()
+            .filter(|record| record.stale_reads.is_some() && is_former(record.node))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the `cluster.stale_reads` in the record of `node`, or `None` if there is no such
+    /// record.
+    pub(crate) fn recorded_stale_reads(&self, node: NodeId) -> Option<Duration> {
+        self.with_state(|state| state.member_record(node)?.stale_reads)
     }
 
     /// Returns the error that most likely explains why a request timed out.

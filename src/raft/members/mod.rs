@@ -7,7 +7,6 @@ mod disk_space;
 pub(crate) mod keystore_probe;
 pub(crate) mod memory;
 pub(crate) mod probes;
-pub(crate) mod records;
 pub(crate) mod reports;
 pub(crate) mod settings;
 mod sites;

@@ -1,5 +1,5 @@
-//! Polls the other members, and keeps the last report of each. Logs if their cluster-wide settings
-//! differ from this node's.
+//! Polls the other members, and keeps the last report of each. Compares their cluster-wide
+//! settings with this node's.
 //!
 //! The cluster-wide settings are:
 //!
@@ -10,7 +10,6 @@
 //!   time that this member has configured.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,7 +17,6 @@ use keswick_crypto::at_rest::Epoch;
 use keswick_storage::NodeId;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::records::MemberRecorder;
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
 use crate::messages::NodeDescription;
@@ -158,6 +156,34 @@ impl Members {
             .then(|| format!("{text}. Give all members the same setting, and restart them"))
     }
 
+    /// Queries the other members, notes their progress, and returns their responses.
+    pub(crate) async fn poll(&self) -> Vec<NodeDescription> {
+        // Note which changes this node has applied by now. `members_unaware_of` needs to know how
+        // long ago a key was withdrawn, and infers that from these checkpoints.
+        self.record_checkpoint();
+
+        // Read the index before the query. A member would otherwise appear to lag because of
+        // entries that this node has applied after the member's response.
+        let applied = self.local.applied_index();
+        let statuses = self.query_settings().await;
+        // Note which sites (groups of members at one location) lag behind this node.
+        self.record_site_progress(applied);
+        statuses
+    }
+
+    /// Returns the pause until the next [`Self::poll`].
+    pub(crate) fn poll_interval(&self) -> Duration {
+        let view = self.local.view();
+        let have_all_reported = view
+            .other_members()
+            .all(|member| self.last_reports.of(member.id).is_some());
+        if have_all_reported && view.is_member() {
+            QUERY_INTERVAL
+        } else {
+            FIRST_QUERY_INTERVAL
+        }
+    }
+
     /// Queries the other members, and remembers and returns the responses.
     async fn query_settings(&self) -> Vec<NodeDescription> {
         let view = self.local.view();
@@ -200,45 +226,4 @@ fn describe_difference(
         "`cluster.{setting}` is {}; {effect}",
         values.join(", ")
     ))
-}
-
-/// Queries the other members again and again, updates their records, and logs when their settings
-/// begin to differ. Never returns.
-pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
-    let mut logged_difference = None;
-    // For each former member, the time at which this node first saw its removal.
-    let mut removal_seen_at = BTreeMap::new();
-    loop {
-        // Note which changes this node has applied by now. `members_unaware_of` needs to know how
-        // long ago a key was withdrawn, and infers that from these checkpoints.
-        members.record_checkpoint();
-
-        // Read the index before the query. A member would otherwise appear to lag because of
-        // entries that this node has applied after the member's response.
-        let applied = members.local.applied_index();
-        let statuses = members.query_settings().await;
-        // Note which sites (groups of members at one location) lag behind this node.
-        members.record_site_progress(applied);
-        // On the leader, write the members' settings to the replicated state.
-        records.update(&statuses, &mut removal_seen_at).await;
-
-        let difference = members.settings_difference();
-        if difference != logged_difference
-            && let Some(text) = &difference
-        {
-            tracing::warn!("the members have different settings: {text}");
-        }
-        logged_difference = difference;
-
-        let view = members.local.view();
-        let have_all_reported = view
-            .other_members()
-            .all(|member| members.last_reports.of(member.id).is_some());
-        let pause = if have_all_reported && view.is_member() {
-            QUERY_INTERVAL
-        } else {
-            FIRST_QUERY_INTERVAL
-        };
-        tokio::time::sleep(pause).await;
-    }
 }

@@ -180,7 +180,7 @@ impl Members {
 
 /// Returns the time after which a member with this `cluster.stale_reads` has certainly stopped
 /// serving.
-pub(super) fn with_margin(stale_reads: Duration) -> Duration {
+pub(crate) fn with_margin(stale_reads: Duration) -> Duration {
     let clock_drift = stale_reads / CLOCK_DRIFT_DIVISOR;
     stale_reads
         .saturating_add(clock_drift)

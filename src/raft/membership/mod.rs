@@ -20,8 +20,8 @@ use tokio::sync::Mutex;
 
 use crate::election::Elections;
 use crate::local_node::LocalNode;
+use crate::member_records::MemberRecorder;
 use crate::members::Members;
-use crate::members::records::MemberRecorder;
 use crate::recovery::Recovery;
 use crate::requests::reads::Reads;
 use crate::transport::dial::Dialer;

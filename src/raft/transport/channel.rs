@@ -1,5 +1,5 @@
 //! The interface between gRPC calls and the network that carries them. A server uses TCP, TLS and
-//! HTTP/2 (`dial::tcp` and `serve::tcp`). The simulation passes the same requests and responses
+//! HTTP/2 (`dial::tcp` and `listen`). The simulation passes the same requests and responses
 //! through a queue.
 
 use std::io;

@@ -38,7 +38,7 @@ pub(crate) enum ConvertError {
     Command(#[from] CodecError),
 }
 
-pub(super) fn vote_to(vote: &Vote) -> proto::Vote {
+pub(crate) fn vote_to(vote: &Vote) -> proto::Vote {
     proto::Vote {
         term: vote.leader_id.term,
         node_id: vote.leader_id.node_id,
@@ -66,7 +66,7 @@ fn checked_vote_from(vote: Option<proto::Vote>, committed: bool) -> Result<Vote,
     }
 }
 
-pub(super) fn log_id_to(log_id: &LogId) -> proto::LogId {
+pub(crate) fn log_id_to(log_id: &LogId) -> proto::LogId {
     proto::LogId {
         term: log_id.leader_id.term,
         node_id: log_id.leader_id.node_id,
@@ -74,12 +74,12 @@ pub(super) fn log_id_to(log_id: &LogId) -> proto::LogId {
     }
 }
 
-pub(super) fn log_id_from(log_id: proto::LogId) -> LogId {
+pub(crate) fn log_id_from(log_id: proto::LogId) -> LogId {
     let leader = CommittedLeaderId::new(log_id.term, log_id.node_id);
     LogId::new(leader, log_id.index)
 }
 
-pub(super) fn member_to(id: NodeId, member: &Member) -> proto::NodeMember {
+pub(crate) fn member_to(id: NodeId, member: &Member) -> proto::NodeMember {
     proto::NodeMember {
         node_id: id,
         member: Some(proto::Member {
@@ -235,7 +235,7 @@ pub(super) fn vote_request_to(request: &VoteRequest<NodeId>) -> proto::RequestVo
     }
 }
 
-pub(super) fn vote_request_from(
+pub(crate) fn vote_request_from(
     request: proto::RequestVoteRequest,
 ) -> Result<VoteRequest<NodeId>, ConvertError> {
     Ok(VoteRequest {
@@ -246,7 +246,7 @@ pub(super) fn vote_request_from(
 
 /// Encodes a vote response. `committed` is the last entry that this node knows to be committed.
 /// `unconfirmed` is true if this node has not been a follower or leader since it started.
-pub(super) fn vote_response_to(
+pub(crate) fn vote_response_to(
     response: &VoteResponse<NodeId>,
     committed: Option<LogId>,
     unconfirmed: bool,
@@ -324,7 +324,7 @@ pub(super) fn append_request_from(
 
 /// Decodes an append request up to the first entry that needs a newer release. That entry and all
 /// later ones are dropped, and its decoding error is returned along with the request.
-pub(super) fn decodable_append_request_from(
+pub(crate) fn decodable_append_request_from(
     mut request: proto::AppendEntriesRequest,
 ) -> Result<(AppendEntriesRequest<TypeConfig>, Option<CodecError>), ConvertError> {
     // Cloning is cheap, because the bytes of the entries are shared.
@@ -352,7 +352,7 @@ fn follows(entry: &LogId, previous: Option<&LogId>) -> bool {
     }
 }
 
-pub(super) fn append_response_to(
+pub(crate) fn append_response_to(
     response: &AppendEntriesResponse<NodeId>,
 ) -> proto::AppendEntriesResponse {
     use proto::append_entries_response::{Outcome, PartialSuccess};
@@ -408,13 +408,13 @@ pub(super) fn snapshot_header_to(
 }
 
 /// Decoded header of a Raft snapshot.
-pub(super) struct DecodedSnapshotHeader {
-    pub(super) vote: Vote,
-    pub(super) meta: SnapshotMeta,
+pub(crate) struct DecodedSnapshotHeader {
+    pub(crate) vote: Vote,
+    pub(crate) meta: SnapshotMeta,
     /// Size of the snapshot's data, which follows the header.
-    pub(super) image_bytes: u64,
+    pub(crate) image_bytes: u64,
     /// The first log entry of each leader, with which the receiver detects a diverging log.
-    pub(super) leaders: LeaderHistory,
+    pub(crate) leaders: LeaderHistory,
 }
 
 pub(super) fn snapshot_header_from(

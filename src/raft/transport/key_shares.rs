@@ -1,8 +1,8 @@
 //! gRPC service through which nodes exchange root key shares while the cluster is being unsealed.
 //!
 //! A root key can be split into *shares*, which their holders enter on a node. A node is *sealed*
-//! until it has obtained its root key. A running node serves the shares through [`NodeServer`], and
-//! a sealed node through [`SealedServer`].
+//! until it has obtained its root key. A running node serves the shares through its
+//! `NodeServer`, and a sealed node through [`SealedServer`].
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,14 +18,14 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::{Request, Response, Status};
 
 use super::accept::Acceptor;
+use super::caller::caller;
 use super::dial::Dialer;
 use super::dial::link::request_with_timeout;
+use super::listen::builder;
 use super::proto;
 use super::proto::key_share_service_client::KeyShareServiceClient;
 use super::proto::key_share_service_server::{KeyShareService, KeyShareServiceServer};
 use super::route::ServiceRouter;
-use super::serve::tcp::builder;
-use super::serve::{NodeServer, caller};
 use super::tls::ClusterTls;
 use crate::error::ClusterError;
 use crate::messages::NodeRef;
@@ -63,16 +63,8 @@ impl Dialer {
     }
 }
 
-type SharesRequest = Request<proto::RequestKeySharesRequest>;
-type SharesResponse = Result<Response<proto::RequestKeySharesResponse>, Status>;
-
-#[tonic::async_trait]
-impl KeyShareService for NodeServer {
-    async fn request_key_shares(&self, request: SharesRequest) -> SharesResponse {
-        let shares = |member: &Member, id| self.control.key_shares(member, id);
-        handle_shares_request(&self.tls, &self.storage, &request, shares)
-    }
-}
+pub(crate) type SharesRequest = Request<proto::RequestKeySharesRequest>;
+pub(crate) type SharesResponse = Result<Response<proto::RequestKeySharesResponse>, Status>;
 
 /// Server on the cluster port while the node is sealed. It only handles key share requests.
 pub(crate) struct SealedServer {
@@ -134,7 +126,7 @@ impl Service<http::Request<Body>> for SealedFallback {
 /// Checks that the calling node is a member, and responds with the result of `shares` for that
 /// member. The response is empty if there are no shares, or if the requested root key ID is
 /// malformed.
-fn handle_shares_request(
+pub(crate) fn handle_shares_request(
     tls: &ClusterTls,
     storage: &StorageHandle,
     request: &SharesRequest,

@@ -1,8 +1,8 @@
 //! Communication between nodes: gRPC over mutual TLS, which proves each node's ID to the other.
 //!
-//! `tls` issues and verifies certificates, `serve` listens, `dial` makes calls, and `convert`
-//! translates between openraft and `proto/kes/cluster/v1`. The handlers of incoming calls are in
-//! `raft::service`, behind the trait `serve::ControlRpc`.
+//! `tls` issues and verifies certificates, `listen` accepts connections, `dial` makes calls, and
+//! `convert` translates between openraft and `proto/kes/cluster/v1`. The handlers of incoming calls
+//! are in `raft::server`.
 //!
 //! Invariants:
 //!
@@ -12,22 +12,23 @@
 //! * No message from a peer makes this node panic.
 
 mod accept;
+pub(crate) mod caller;
 pub mod channel;
 pub(crate) mod convert;
 pub(crate) mod dial;
 pub(crate) mod key_shares;
+mod listen;
 pub(crate) mod network;
-mod probe;
+pub(crate) mod probe;
 pub(crate) mod recovery_header;
-mod refusal;
-mod root_keys;
-mod route;
-pub(crate) mod serve;
-mod snapshot;
+pub(crate) mod refusal;
+pub(crate) mod root_keys;
+pub(crate) mod route;
+pub(crate) mod snapshot;
 mod startup_vote;
 mod stream;
 pub mod tls;
-mod traced;
+pub(crate) mod traced;
 
 /// The messages and services of `proto/kes/cluster/v1`.
 #[allow(
@@ -39,7 +40,7 @@ mod traced;
     clippy::restriction,
     reason = "generated code"
 )]
-mod proto {
+pub(crate) mod proto {
     include!("../../../proto/generated/kes.cluster.v1.rs");
 }
 

@@ -59,7 +59,7 @@ impl Dialer {
     }
 }
 
-pub(super) fn probe_from(request: proto::ProbeKeystoreRequest) -> SharedKeystoreChallenge {
+pub(crate) fn probe_from(request: proto::ProbeKeystoreRequest) -> SharedKeystoreChallenge {
     let keys = request.keys.into_iter().take(KEYS_COMPARED_MAX);
     SharedKeystoreChallenge {
         mark: request.mark,
@@ -69,7 +69,7 @@ pub(super) fn probe_from(request: proto::ProbeKeystoreRequest) -> SharedKeystore
     }
 }
 
-pub(super) fn probe_response_to(result: KeystoreProbeResult) -> proto::ProbeKeystoreResponse {
+pub(crate) fn probe_response_to(result: KeystoreProbeResult) -> proto::ProbeKeystoreResponse {
     let answer = match result {
         KeystoreProbeResult::Same => Answer::Same,
         KeystoreProbeResult::Other => Answer::Other,

@@ -21,6 +21,6 @@ pub(super) fn insert<T>(request: &mut Request<T>, node: NodeId, applied: &Applie
 
 /// Returns the number of nodes that the caller has excluded, or `None` if the call doesn't state
 /// it.
-pub(super) fn read<T>(request: &Request<T>) -> Option<usize> {
+pub(crate) fn read<T>(request: &Request<T>) -> Option<usize> {
     request.metadata().get(HEADER)?.to_str().ok()?.parse().ok()
 }

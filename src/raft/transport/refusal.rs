@@ -36,14 +36,14 @@ pub(super) fn damaged_snapshot_status(reason: String) -> Status {
 }
 
 /// Returns the gRPC status for a caller whose claimed node ID doesn't match its certificate.
-pub(super) fn wrong_sender() -> Status {
+pub(crate) fn wrong_sender() -> Status {
     let text = "the sender is not the node named in its certificate".to_owned();
     refusal_status(Code::PermissionDenied, Kind::WrongSender, text)
 }
 
 /// Returns the gRPC status for a calling node that sends policy changes without proving that it has
 /// a root key.
-pub(super) fn no_common_root_key() -> Status {
+pub(crate) fn no_common_root_key() -> Status {
     let text = "the two nodes have no root key in common, so policies are not accepted; \
                 `cluster.root_key` must be the same on all nodes. A node of release 0.3.0 or \
                 older must be upgraded, or the others must go back to its release";
@@ -52,7 +52,7 @@ pub(super) fn no_common_root_key() -> Status {
 
 /// Returns the status for a call that this node can't complete. The caller treats this node as
 /// unreachable.
-pub(super) fn unavailable_status(reason: impl std::fmt::Display) -> Status {
+pub(crate) fn unavailable_status(reason: impl std::fmt::Display) -> Status {
     refusal_status(Code::Unavailable, Kind::Stopped, reason.to_string())
 }
 
@@ -151,7 +151,7 @@ pub(super) fn is_exclusion(error: &CallError) -> bool {
 }
 
 /// Returns whether `status` means that a disaster recovery has excluded the calling node.
-pub(super) fn excludes_caller(status: &Status) -> bool {
+pub(crate) fn excludes_caller(status: &Status) -> bool {
     refusal_of(status).is_some_and(|(kind, _)| kind == Kind::Excluded)
 }
 

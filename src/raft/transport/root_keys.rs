@@ -36,7 +36,7 @@ impl Dialer {
     }
 }
 
-pub(super) fn ids_to(ids: &[RootKeyId]) -> Vec<Bytes> {
+pub(crate) fn ids_to(ids: &[RootKeyId]) -> Vec<Bytes> {
     ids.iter().map(|id| Bytes::copy_from_slice(&id.0)).collect()
 }
 
@@ -49,7 +49,7 @@ pub(super) fn ids_from(ids: &[Bytes]) -> Vec<RootKeyId> {
 }
 
 /// Converts a request for a root key. Returns `None` if it is malformed.
-pub(super) fn request_from(request: &proto::RequestRootKeyRequest) -> Option<RootKeyRequest> {
+pub(crate) fn request_from(request: &proto::RequestRootKeyRequest) -> Option<RootKeyRequest> {
     Some(RootKeyRequest {
         root_key: RootKeyId(request.root_key_id[..].try_into().ok()?),
         public: request.node_key.to_vec(),

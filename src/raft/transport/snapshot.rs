@@ -102,18 +102,18 @@ fn read_chunk(
 }
 
 /// A Raft snapshot that was received completely and verified.
-pub(super) struct ReceivedSnapshot {
-    pub(super) vote: Vote,
-    pub(super) snapshot: Snapshot,
+pub(crate) struct ReceivedSnapshot {
+    pub(crate) vote: Vote,
+    pub(crate) snapshot: Snapshot,
     /// Whether the snapshot could be a later version of this node's state. It can't if it lacks
     /// more of this node's keys than were deleted in between.
-    pub(super) is_possible_successor: bool,
+    pub(crate) is_possible_successor: bool,
     /// History of the leaders that wrote the log entries in the snapshot.
-    pub(super) leaders: LeaderHistory,
+    pub(crate) leaders: LeaderHistory,
 }
 
 /// Receives the header of a Raft snapshot.
-pub(super) async fn receive_header(
+pub(crate) async fn receive_header(
     parts: &mut Streaming<InstallSnapshotRequest>,
 ) -> Result<DecodedSnapshotHeader, Status> {
     let Part::Header(header) = next_part(parts).await? else {
@@ -128,7 +128,7 @@ pub(super) async fn receive_header(
 
 /// Receives the rest of a Raft snapshot into a new file, and verifies it. Calls `check` with the
 /// sender's vote for the header and each chunk.
-pub(super) async fn receive(
+pub(crate) async fn receive(
     header: DecodedSnapshotHeader,
     parts: &mut Streaming<InstallSnapshotRequest>,
     storage: &StorageHandle,

@@ -211,7 +211,7 @@ impl ClusterTls {
     }
 
     /// Returns whether the certificate of `peer` proves that it has one of this node's root keys.
-    pub(super) fn has_root_key(&self, peer: &Peer) -> bool {
+    pub(crate) fn has_root_key(&self, peer: &Peer) -> bool {
         let current = self.0.current.load();
         current.proof_keys.verify(&peer.root_key_proofs)
     }

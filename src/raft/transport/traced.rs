@@ -37,7 +37,7 @@ pub(super) fn call_span(method: &'static str, peer: &str, address: &str) -> Span
 }
 
 /// Creates the server span for a call of `method` from another node, continuing the caller's trace.
-pub(super) fn server_span<T>(request: &Request<T>, method: &'static str) -> Span {
+pub(crate) fn server_span<T>(request: &Request<T>, method: &'static str) -> Span {
     let context = request
         .metadata()
         .get(TRACEPARENT)
@@ -112,7 +112,7 @@ impl ReplicationSpans {
 
 /// Creates a span for each traced proposal in a message from the leader. Returns the spans with
 /// their request IDs and trace contexts. Malformed headers are ignored.
-pub(super) fn received_proposal_spans<T>(
+pub(crate) fn received_proposal_spans<T>(
     request: &Request<T>,
 ) -> Vec<(RequestId, TraceContext, Span)> {
     request

@@ -32,11 +32,11 @@ use crate::messages::{
     RootKeyRequest, SharedKeystoreChallenge,
 };
 use crate::recovery::log_divergence::LeaderRejectionTracker;
+use crate::server::{ControlRpc, NodeServer, RpcFuture};
 use crate::settings::Timing;
 use crate::transport::channel::{Connection, Connector, DialError};
 use crate::transport::dial::{DialAddressMapper, Dialer, TcpConnector};
 use crate::transport::network::{Network, NodeClient};
-use crate::transport::serve::{ControlRpc, NodeServer, RpcFuture};
 use crate::transport::tls::{Authority, ClusterTls};
 use crate::view::{OtherCopies, QuorumContactTracker};
 

@@ -14,7 +14,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::name::is_valid_name;
@@ -22,38 +21,17 @@ use keswick_state_machine::{MemberRecord, Op, Outcome, SiteChange};
 use keswick_storage::{Member, NodeId};
 use tokio::time::Instant;
 
-use super::Members;
-use super::withdrawals::with_margin;
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::local_node::LocalNode;
+use crate::members::Members;
+use crate::members::withdrawals::with_margin;
 use crate::messages::NodeDescription;
 use crate::request_id::new_proposals;
 use crate::requests::propose::Writes;
 use crate::settings::MemberSettings;
 
 impl LocalNode {
-    /// Returns the records of the former members that may still serve keys. A former member was
-    /// removed, or was excluded by a disaster recovery. The record of an excluded member remains
-    /// after it has stopped serving, but has no `stale_reads` then.
-    pub fn serving_former_members(&self) -> Vec<MemberRecord> {
-        let applied = self.storage.applied().load();
-        let view = self.view();
-        let is_former = |node| view.members.iter().all(|member| member.id != node);
-        applied
-            .state
-            .member_records()
-            .filter(|record| record.stale_reads.is_some() && is_former(record.node))
-            .cloned()
-            .collect()
-    }
-
-    /// Returns the `cluster.stale_reads` in the record of `node`, or `None` if there is no such
-    /// record.
-    pub(crate) fn recorded_stale_reads(&self, node: NodeId) -> Option<Duration> {
-        self.with_state(|state| state.member_record(node)?.stale_reads)
-    }
-
     /// Returns the operations that update the records of this node and of the members that have
     /// reported `statuses`.
     pub(crate) fn record_updates(&self, statuses: &[NodeDescription]) -> Vec<Op> {
@@ -123,7 +101,7 @@ impl MemberRecorder {
     /// Updates all records if this node is the leader, and ends those of the former members that
     /// have stopped serving. `statuses` are current responses of members. `former_since` keeps,
     /// between the calls, when this node first saw each removal.
-    pub(super) async fn update(
+    async fn update(
         &self,
         statuses: &[NodeDescription],
         former_since: &mut BTreeMap<NodeId, Instant>,
@@ -246,6 +224,29 @@ impl MemberRecorder {
         {
             tracing::debug!(%error, "failed to update the records of the members; will retry");
         }
+    }
+}
+
+/// Queries the other members again and again, updates their records, and logs when their settings
+/// begin to differ. Never returns.
+pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
+    let mut logged_difference = None;
+    // For each former member, the time at which this node first saw its removal.
+    let mut removal_seen_at = BTreeMap::new();
+    loop {
+        let statuses = members.poll().await;
+        // On the leader, write the members' settings to the replicated state.
+        records.update(&statuses, &mut removal_seen_at).await;
+
+        let difference = members.settings_difference();
+        if difference != logged_difference
+            && let Some(text) = &difference
+        {
+            tracing::warn!("the members have different settings: {text}");
+        }
+        logged_difference = difference;
+
+        tokio::time::sleep(members.poll_interval()).await;
     }
 }
 

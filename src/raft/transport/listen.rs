@@ -74,7 +74,7 @@ async fn close_after_grace_period(
     std::future::pending().await
 }
 
-pub(in crate::transport) fn builder() -> Server {
+pub(super) fn builder() -> Server {
     Server::builder()
         .max_concurrent_streams(CLUSTER_STREAMS_MAX)
         .http2_max_header_list_size(CLUSTER_HEADER_LIST_BYTES_MAX)

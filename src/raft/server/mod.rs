@@ -1,8 +1,9 @@
 //! The server on the cluster port. Accepts authenticated nodes, and dispatches their calls.
 //!
-//! [`raft_calls`] and [`control_calls`] implement the gRPC services. This file has the checks that
-//! they share: which node is calling, what that node may do, and whether the leader's entries match
-//! this node's log and fit on its disk.
+//! [`raft_calls`] and [`control_calls`] implement the gRPC services, and [`service`] passes control
+//! calls on to the components. This file has the checks that the services share: which node is
+//! calling, what that node may do, and whether the leader's entries match this node's log and fit
+//! on its disk.
 //!
 //! A *disaster recovery* continues a cluster without its lost members, and *excludes* them for
 //! good. A *revocation* is an operation that takes rights away, such as the deletion of a policy.
@@ -12,7 +13,7 @@
 
 mod control_calls;
 mod raft_calls;
-pub(super) mod tcp;
+mod service;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -35,14 +36,6 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tonic::{Request, Response, Status};
 
 use self::raft_calls::RaftApi;
-use super::channel::{Listener, Services};
-use super::proto::control_service_server::ControlServiceServer;
-use super::proto::key_share_service_server::KeyShareServiceServer;
-use super::proto::raft_service_server::RaftServiceServer;
-use super::recovery_header;
-use super::refusal::{error_status, no_common_root_key, unavailable_status, wrong_sender};
-use super::route::ServiceRouter;
-use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
 use crate::error::{ClusterError, MembershipError, ProposeError, SnapshotReadError};
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, RESEND_PAUSE};
@@ -52,6 +45,18 @@ use crate::messages::{
     SharedKeystoreChallenge,
 };
 use crate::recovery::log_divergence::LeaderRejectionTracker;
+use crate::transport::caller::caller;
+use crate::transport::channel::{Listener, Services};
+use crate::transport::key_shares::{SharesRequest, SharesResponse, handle_shares_request};
+use crate::transport::proto::control_service_server::ControlServiceServer;
+use crate::transport::proto::key_share_service_server::{KeyShareService, KeyShareServiceServer};
+use crate::transport::proto::raft_service_server::RaftServiceServer;
+use crate::transport::recovery_header;
+use crate::transport::refusal::{
+    error_status, no_common_root_key, unavailable_status, wrong_sender,
+};
+use crate::transport::route::ServiceRouter;
+use crate::transport::tls::{ClusterTls, Peer};
 use crate::view::QuorumContactTracker;
 
 /// Future returned by an RPC handler.
@@ -389,6 +394,14 @@ impl NodeServer {
     }
 }
 
+#[tonic::async_trait]
+impl KeyShareService for NodeServer {
+    async fn request_key_shares(&self, request: SharesRequest) -> SharesResponse {
+        let shares = |member: &Member, id| self.control.key_shares(member, id);
+        handle_shares_request(&self.tls, &self.storage, &request, shares)
+    }
+}
+
 /// Returns the log ID of the last entry of `request`, or its previous log ID if it has no entries.
 fn last_log_id_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     let last_entry = request.entries.last();
@@ -427,29 +440,6 @@ fn count_through_last_revocation(request: &AppendEntriesRequest<TypeConfig>) -> 
             .any(|proposal| proposal.op.is_revocation())
     };
     entries.iter().rposition(revokes).map_or(0, |last| last + 1)
-}
-
-/// Returns the ID of the calling node. Fails if its certificate issuer is no longer trusted, or if
-/// a disaster recovery has excluded it.
-pub(super) fn caller<T>(
-    tls: &ClusterTls,
-    storage: &StorageHandle,
-    request: &Request<T>,
-) -> Result<NodeId, Status> {
-    // The listener attaches the `Peer` from the TLS handshake to each request of the connection.
-    let peer = request
-        .extensions()
-        .get::<Peer>()
-        .ok_or_else(wrong_sender)?;
-    if !tls.trusts(peer.authority) {
-        return Err(wrong_sender());
-    }
-
-    if storage.applied().load().state.excludes(peer.node) {
-        Err(error_status(ClusterError::Excluded))
-    } else {
-        Ok(peer.node)
-    }
 }
 
 /// Limits a call to `limit`, regardless of the timeout that the calling node requested. `limit`

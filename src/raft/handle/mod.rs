@@ -1,8 +1,12 @@
 //! The handle through which other crates reach the components of a Raft node.
 
+mod snapshot_files;
+pub(crate) mod status;
+
 use std::sync::Arc;
 
 use crate::election::Elections;
+use crate::handle::status::StatusSources;
 use crate::levels::FeatureLevels;
 use crate::local_node::LocalNode;
 use crate::members::Members;
@@ -14,7 +18,6 @@ use crate::requests::reads::Reads;
 use crate::requests::without_quorum::ReadsWithoutQuorum;
 use crate::root_keys::RootKeys;
 use crate::root_keys::old_records::OldRecords;
-use crate::status::StatusSources;
 
 /// Handle to this node's Raft instance. Clones share the instance.
 #[derive(Clone)]

@@ -22,7 +22,7 @@ use crate::messages::{
     CommittedBatch, KeystoreProbeResult, NodeDescription, RemovalRequest, RootKeyRequest,
     SharedKeystoreChallenge,
 };
-use crate::transport::serve::{ControlRpc, RpcFuture};
+use crate::server::{ControlRpc, RpcFuture};
 
 impl ControlRpc for RaftHandle {
     fn describe(&self) -> RpcFuture<'_, NodeDescription> {
