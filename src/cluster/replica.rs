@@ -95,19 +95,19 @@ pub trait Replica: Send + Sync + 'static {
     }
 
     /// Waits, with a timeout, for the other members to catch up with this node. Returns whether all
-    /// have. See [`keswick_raft::Members::until_applied_by_all`].
+    /// have. See [`keswick_raft::Peers::until_applied_by_all`].
     fn until_applied_by_all(&self) -> impl Future<Output = bool> + Send {
         std::future::ready(true)
     }
 
     /// Returns the names of members that may be lagging behind this node. See
-    /// [`keswick_raft::Members::members_behind`].
+    /// [`keswick_raft::Peers::members_behind`].
     fn members_behind(&self) -> impl Future<Output = Vec<String>> + Send {
         std::future::ready(Vec::new())
     }
 
     /// Returns the names of members that may still serve a removed key or version of `name`. See
-    /// [`keswick_raft::Members::members_unaware_of`].
+    /// [`keswick_raft::Peers::members_unaware_of`].
     fn members_that_may_use(&self, _name: &str) -> impl Future<Output = Vec<String>> + Send {
         self.members_behind()
     }
@@ -118,7 +118,7 @@ pub trait Replica: Send + Sync + 'static {
     }
 
     /// Returns the smallest memory limit that a member has reported, if any. See
-    /// [`keswick_raft::Members::smallest_memory_limit`].
+    /// [`keswick_raft::Peers::smallest_memory_limit`].
     fn smallest_memory_limit(&self) -> Option<MemoryLimit> {
         None
     }
@@ -247,25 +247,25 @@ impl Replica for RaftHandle {
     }
 
     async fn until_applied_by_all(&self) -> bool {
-        self.members().until_applied_by_all().await
+        self.peers().until_applied_by_all().await
     }
 
     async fn members_behind(&self) -> Vec<String> {
-        self.members().members_behind().await
+        self.peers().members_behind().await
     }
 
     async fn members_that_may_use(&self, name: &str) -> Vec<String> {
-        self.members()
+        self.peers()
             .members_unaware_of(Withdrawal::OfKey(name))
             .await
     }
 
     fn longest_retention_hours(&self) -> u32 {
-        self.members().longest_retention_hours()
+        self.peers().longest_retention_hours()
     }
 
     fn smallest_memory_limit(&self) -> Option<MemoryLimit> {
-        self.members().smallest_memory_limit()
+        self.peers().smallest_memory_limit()
     }
 
     async fn check_objections(&self) -> Result<(), MemberObjection> {
@@ -273,21 +273,21 @@ impl Replica for RaftHandle {
     }
 
     fn stale_reads_max(&self) -> Duration {
-        self.members().longest_stale_reads()
+        self.peers().longest_stale_reads()
     }
 
     async fn time_of_members(&self) -> Option<MembersTime> {
-        Some(self.members().time(Timestamp::now).await)
+        Some(self.peers().time(Timestamp::now).await)
     }
 
     async fn until_wiped(&self) -> Vec<String> {
         // The caller has just purged something, so the purge is at or before this log index.
         let purged_at = self.local().applied_index();
-        self.members().until_applied_by_all().await;
+        self.peers().until_applied_by_all().await;
 
         let deadline = Instant::now() + WIPE_TIMEOUT;
         loop {
-            let mut reachable = self.members().reachable_members().await;
+            let mut reachable = self.peers().reachable_members().await;
             // Drop the reports of members that haven't applied the purge yet, because they don't
             // know that they have keys to wipe. A member without a report counts as not wiped.
             reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));

@@ -414,9 +414,9 @@ impl RunningCluster {
         let membership = self.node.handle().membership().clone();
         drop(task::spawn(membership.correct_wildcard_addresses()));
 
-        let members = self.node.handle().members().clone();
+        let peers = self.node.handle().peers().clone();
         drop(task::spawn(
-            members.watch_clocks_and_round_trips(Timestamp::now),
+            peers.watch_clocks_and_round_trips(Timestamp::now),
         ));
     }
 
@@ -430,18 +430,15 @@ impl RunningCluster {
         self.external.publish(external.clone());
 
         let current_keystore = self.external.clone();
-        self.node
-            .handle()
-            .members()
-            .set_probe_handler(move |probe| {
-                let external = current_keystore.load_full();
-                async move {
-                    match &*external {
-                        Some(external) => Arc::clone(external).respond_to_probe(probe).await,
-                        None => KeystoreProbeResult::Away,
-                    }
+        self.node.handle().peers().set_probe_handler(move |probe| {
+            let external = current_keystore.load_full();
+            async move {
+                match &*external {
+                    Some(external) => Arc::clone(external).respond_to_probe(probe).await,
+                    None => KeystoreProbeResult::Away,
                 }
-            });
+            }
+        });
 
         external
     }

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use crate::election::Elections;
 use crate::error::{ClusterError, MembershipError, ProposeError};
 use crate::local_node::LocalNode;
-use crate::members::Members;
 use crate::messages::{LevelSupport, NEVER, NodeDescription};
+use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::requests::propose::Writes;
 use crate::requests::reads::Reads;
@@ -208,7 +208,7 @@ pub fn is_below_served_level(state: &State) -> bool {
 /// Reports and raises the cluster's feature level.
 pub struct FeatureLevels {
     local: Arc<LocalNode>,
-    members: Arc<Members>,
+    peers: Arc<Peers>,
     elections: Arc<Elections>,
     recovery: Arc<Recovery>,
     reads: Arc<Reads>,
@@ -221,7 +221,7 @@ pub struct FeatureLevels {
 impl FeatureLevels {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
-        members: &Arc<Members>,
+        peers: &Arc<Peers>,
         elections: &Arc<Elections>,
         recovery: &Arc<Recovery>,
         reads: &Arc<Reads>,
@@ -229,7 +229,7 @@ impl FeatureLevels {
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
-            members: Arc::clone(members),
+            peers: Arc::clone(peers),
             elections: Arc::clone(elections),
             recovery: Arc::clone(recovery),
             reads: Arc::clone(reads),
@@ -279,7 +279,7 @@ impl FeatureLevels {
             return (level, NextLevel::Unsupported);
         }
 
-        let others = supported_levels(&self.members.query_members().await);
+        let others = supported_levels(&self.peers.query_members().await);
         let delay = match trigger {
             RaiseTrigger::Time => self.tracker.raise_delay(&others),
             RaiseTrigger::Command => Some(Duration::ZERO),
@@ -355,7 +355,7 @@ impl FeatureLevels {
     }
 
     async fn responding_members(&self) -> Vec<NodeDescription> {
-        let members = self.members.query_members().await;
+        let members = self.peers.query_members().await;
         members.into_iter().filter_map(|(_, it)| it).collect()
     }
 

@@ -24,9 +24,9 @@ use tokio::time::Instant;
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::local_node::LocalNode;
-use crate::members::Members;
-use crate::members::withdrawals::with_margin;
 use crate::messages::NodeDescription;
+use crate::peers::Peers;
+use crate::peers::withdrawals::with_margin;
 use crate::request_id::new_proposals;
 use crate::requests::propose::Writes;
 use crate::settings::MemberSettings;
@@ -82,19 +82,19 @@ impl LocalNode {
 pub(crate) struct MemberRecorder {
     local: Arc<LocalNode>,
     writes: Arc<Writes>,
-    members: Arc<Members>,
+    peers: Arc<Peers>,
 }
 
 impl MemberRecorder {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
         writes: &Arc<Writes>,
-        members: &Arc<Members>,
+        peers: &Arc<Peers>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
             writes: Arc::clone(writes),
-            members: Arc::clone(members),
+            peers: Arc::clone(peers),
         })
     }
 
@@ -195,7 +195,7 @@ impl MemberRecorder {
         // responds to its old peers with "you are excluded". `describe_member` would believe that
         // and make this node stop serving, so use `describe`, which doesn't.
         let status = self
-            .members
+            .peers
             .dialer
             .describe(&record.address, DESCRIBE_TIMEOUT)
             .await;
@@ -208,7 +208,7 @@ impl MemberRecorder {
     /// outdated by then. Does nothing if a majority lacks the disk space. Failures are not
     /// returned, because the next periodic update builds the operations again.
     async fn write(&self, ops: Vec<Op>) {
-        if ops.is_empty() || !self.members.has_quorum_with_space() {
+        if ops.is_empty() || !self.peers.has_quorum_with_space() {
             return;
         }
         let Ok(proposals) = new_proposals(ops) else {
@@ -229,16 +229,16 @@ impl MemberRecorder {
 
 /// Queries the other members again and again, updates their records, and logs when their settings
 /// begin to differ. Never returns.
-pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
+pub(crate) async fn watch_members(peers: Arc<Peers>, records: Arc<MemberRecorder>) {
     let mut logged_difference = None;
     // For each former member, the time at which this node first saw its removal.
     let mut removal_seen_at = BTreeMap::new();
     loop {
-        let statuses = members.poll().await;
+        let statuses = peers.poll().await;
         // On the leader, write the members' settings to the replicated state.
         records.update(&statuses, &mut removal_seen_at).await;
 
-        let difference = members.settings_difference();
+        let difference = peers.settings_difference();
         if difference != logged_difference
             && let Some(text) = &difference
         {
@@ -246,7 +246,7 @@ pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberReco
         }
         logged_difference = difference;
 
-        tokio::time::sleep(members.poll_interval()).await;
+        tokio::time::sleep(peers.poll_interval()).await;
     }
 }
 

@@ -55,7 +55,7 @@ impl ClusterAdmin {
             decrypts_without_quorum: self.raft().local().settings().decrypts_without_quorum
                 && !state.keys_elsewhere(),
             essential_keys: essential.map(|(name, _)| name.to_owned()).collect(),
-            site_lags: self.raft().members().site_lags(),
+            site_lags: self.raft().peers().site_lags(),
             complete_as_of: self.complete_as_of().map(|time| time.seconds),
             takeover_excluded: state.sites().takeover.clone().unwrap_or_default(),
             former_data: has_site.then(|| FormerData::clone(&self.former_data.load())),
@@ -115,7 +115,7 @@ impl ClusterAdmin {
         scope: ReportScope,
         timeout: Duration,
     ) -> Vec<SurveyedMember> {
-        self.raft().members().collect_reports(scope, timeout).await
+        self.raft().peers().collect_reports(scope, timeout).await
     }
 
     /// Describes when this node will stop serving keys for lack of a quorum. Returns `None` if no
@@ -132,7 +132,7 @@ impl ClusterAdmin {
 
     /// Sets the memory that this node may use.
     pub fn set_memory_limit(&self, bytes: Option<u64>) {
-        self.raft().members().set_memory_limit(bytes);
+        self.raft().peers().set_memory_limit(bytes);
     }
 
     /// Returns the most memory that this node needs for its state.

@@ -137,7 +137,7 @@ impl ClusterAdmin {
         let raft = self.raft();
         let counts_unreachable = true;
         let nodes = raft
-            .members()
+            .peers()
             .members_that_cannot_migrate(counts_unreachable)
             .await;
         if !nodes.is_empty() {
@@ -243,7 +243,7 @@ impl ClusterAdmin {
         // Unlike the start of a migration, the cut-over doesn't need a response from every member.
         let counts_unreachable = false;
         let nodes = raft
-            .members()
+            .peers()
             .members_that_cannot_migrate(counts_unreachable)
             .await;
         if !nodes.is_empty() {

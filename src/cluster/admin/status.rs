@@ -127,7 +127,7 @@ impl ClusterAdmin {
         };
         let (read_index, (reachable, unreachable), level) = futures_util::future::join3(
             catch_up,
-            self.raft.members().member_reports(),
+            self.raft.peers().member_reports(),
             self.raft.levels().level_view(),
         )
         .await;
@@ -226,7 +226,7 @@ impl ClusterAdmin {
                 .collect(),
             is_directory_lost: self.raft.local().is_directory_lost(),
             sites: state.sites().clone(),
-            site_lags: self.raft.members().site_lags(),
+            site_lags: self.raft.peers().site_lags(),
             complete_as_of: self.complete_as_of(),
             problem: fault
                 .or(stopped_reads)
@@ -242,7 +242,7 @@ impl ClusterAdmin {
             .bootstrapper()
             .bootstrap_wait_reason()
             .or_else(|| self.raft.reads().read_deadline_warning())
-            .or_else(|| self.raft.members().settings_difference())
+            .or_else(|| self.raft.peers().settings_difference())
             .or_else(|| memory_shortage(&self.raft))
             .or_else(|| key_limit_warning(state.counts().keys))
             .or_else(|| secret_limit_warning(state))

@@ -45,7 +45,7 @@ const QUORUM_CONTACT_AGE_MAX: Duration = Duration::from_secs(5);
 /// Sends keystore probes to the other members of the cluster.
 pub trait MemberProber: Send + Sync + 'static {
     /// Sends `probe` to the other members and returns their names and responses, or `None` if this
-    /// node is not a member. See [`keswick_raft::Members::probe_members`].
+    /// node is not a member. See [`keswick_raft::Peers::probe_members`].
     fn probe(
         &self,
         probe: &SharedKeystoreChallenge,
@@ -63,7 +63,7 @@ impl MemberProber for RaftHandle {
         &self,
         probe: &SharedKeystoreChallenge,
     ) -> Option<Vec<(String, KeystoreProbeResult)>> {
-        self.members().probe_members(probe).await
+        self.peers().probe_members(probe).await
     }
 
     fn has_ever_deleted_key(&self) -> bool {

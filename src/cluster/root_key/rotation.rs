@@ -197,7 +197,7 @@ pub(crate) async fn rotate(
             Ok(_) => {
                 // Wait for all members, because the operator will remove the old root key next.
                 // Each member needs that key until it has applied this entry.
-                raft.members().until_applied_by_all().await;
+                raft.peers().until_applied_by_all().await;
                 raft.root_keys().record_root_keys().await;
                 return Ok(RootRotationResult {
                     epoch,

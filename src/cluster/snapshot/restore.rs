@@ -227,7 +227,7 @@ impl RestoreCoordinator {
     /// Checks that every member has the memory for `state`.
     fn check_memory(&self, state: &State) -> Result<(), RestoreError> {
         let needed = needed_bytes(state.peak_memory_bytes());
-        match self.raft.members().smallest_memory_limit() {
+        match self.raft.peers().smallest_memory_limit() {
             // A full cluster exceeds its limit slightly, and must fit onto equal hosts.
             Some(limit) if needed > limit.bytes.saturating_add(limit.bytes / 16) => {
                 Err(RestoreError::TooLittleMemory {

@@ -177,7 +177,7 @@ impl RunningCluster {
         // A rotation has replaced `former_key`. A member that has not learned of that may still use
         // it.
         let names = raft
-            .members()
+            .peers()
             .members_unaware_of(Withdrawal::OfRootKey)
             .await
             .join(", ");

@@ -86,7 +86,7 @@ impl SnapshotTask {
             coverage.clone(),
         );
         // Let backup jobs fetch this node's snapshot files.
-        raft.members().set_snapshot_files(scheduler.offered());
+        raft.peers().set_snapshot_files(scheduler.offered());
         let write_snapshots = scheduler.run(schedule.clone());
         let record = coverage.record.clone();
         let task = task::spawn(async move {

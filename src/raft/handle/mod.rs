@@ -9,9 +9,9 @@ use crate::election::Elections;
 use crate::handle::status::StatusSources;
 use crate::levels::FeatureLevels;
 use crate::local_node::LocalNode;
-use crate::members::Members;
 use crate::membership::Membership;
 use crate::membership::bootstrapper::Bootstrapper;
+use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::requests::propose::Writes;
 use crate::requests::reads::Reads;
@@ -27,7 +27,7 @@ pub struct RaftHandle(Arc<Components>);
 /// it.
 pub(crate) struct Components {
     pub(crate) local: Arc<LocalNode>,
-    pub(crate) members: Arc<Members>,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) elections: Arc<Elections>,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) reads: Arc<Reads>,
@@ -52,8 +52,8 @@ impl RaftHandle {
     }
 
     /// Returns the component that queries the other members.
-    pub fn members(&self) -> &Arc<Members> {
-        &self.0.members
+    pub fn peers(&self) -> &Arc<Peers> {
+        &self.0.peers
     }
 
     /// Returns the component that campaigns and transfers leadership.

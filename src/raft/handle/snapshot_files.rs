@@ -15,8 +15,8 @@ use keswick_wire::backup_job::BackupJobTimes;
 
 use crate::error::{ClusterError, SnapshotReadError};
 use crate::handle::RaftHandle;
-use crate::members::snapshot_status::ConfirmedState;
 use crate::messages::NodeRef;
+use crate::peers::snapshot_status::ConfirmedState;
 
 /// Time that a member gets to list its files. It first makes a read barrier, and then compares its
 /// newest file with the current state, to report whether the file is complete.
@@ -54,7 +54,7 @@ impl RaftHandle {
         let view = self.local().view();
         let others = view.other_members().map(|other| async move {
             let node = NodeRef::new(other.id, &other.member);
-            let dialer = &self.members().dialer;
+            let dialer = &self.peers().dialer;
             let listing = dialer
                 .list_snapshot_files(node, newer_than, LIST_TIMEOUT)
                 .await;
@@ -73,7 +73,7 @@ impl RaftHandle {
         let view = self.local().view();
         let calls = view.other_members().map(|other| {
             let node = NodeRef::new(other.id, &other.member);
-            self.members()
+            self.peers()
                 .dialer
                 .exchange_job_times(node, times, LIST_TIMEOUT)
         });
@@ -102,14 +102,14 @@ impl RaftHandle {
             .find(|other| other.member.name == member)
             .ok_or(SnapshotReadError::NotListed)?;
         let node = NodeRef::new(other.id, &other.member);
-        self.members()
+        self.peers()
             .dialer
             .read_snapshot_file(node, name, offset, READ_TIMEOUT)
             .await
     }
 
     pub(crate) async fn list_own_files(&self, newer_than: Option<i64>) -> MemberSnapshots {
-        let listing = match self.members().snapshot_files.get() {
+        let listing = match self.peers().snapshot_files.get() {
             Some(source) => {
                 // Ignore the error: the files are then listed without saying how complete they are.
                 let confirmed = self.state_with_quorum().await.ok();
@@ -128,7 +128,7 @@ impl RaftHandle {
         name: String,
         offset: u64,
     ) -> Result<Bytes, SnapshotReadError> {
-        match self.members().snapshot_files.get() {
+        match self.peers().snapshot_files.get() {
             Some(source) => source.read(name, offset).await,
             None => Err(SnapshotReadError::NotListed),
         }

@@ -56,7 +56,7 @@ impl RaftHandle {
         let view = self.local().view();
         view.leader
             .as_ref()
-            .is_some_and(|(id, _)| self.members().dialer.is_unreachable(*id))
+            .is_some_and(|(id, _)| self.peers().dialer.is_unreachable(*id))
     }
 
     /// Returns the facts about this node's Raft instance and storage.
@@ -75,7 +75,7 @@ impl RaftHandle {
             former_leaders: self.writes().stats.former_leaders.within(RECENT_PERIOD),
             lags: stats.lags.into_iter().collect(),
             reads_left: stats.reads_left.map(|left| left.as_secs()),
-            round_trips_ms: self.members().round_trips.load().shortest_ms(),
+            round_trips_ms: self.peers().round_trips.load().shortest_ms(),
             // A cluster has no feature level until it is bootstrapped, which gives it its ID.
             level: cluster_id.map(|_| self.local().with_state(State::level)),
             supported_level: supported(),
@@ -83,7 +83,7 @@ impl RaftHandle {
                 .map(|required| required.release),
             keys: stats.keys,
             needed_memory: Some(stats.needed_memory_bytes),
-            memory_limits: self.members().memory_limits(),
+            memory_limits: self.peers().memory_limits(),
             directory: self.local().storage.directory().display().to_string(),
             directory_lost: self.local().storage.is_directory_lost(),
             free_bytes: stats.storage.free_bytes,
@@ -117,7 +117,7 @@ impl RaftHandle {
                 let lag = view.last_log_index.saturating_sub(member.matched?);
                 Some((member.member.name.clone(), lag))
             });
-        let site_lags = self.members().site_lags().into_iter();
+        let site_lags = self.peers().site_lags().into_iter();
 
         ClusterStats {
             backups: None,
@@ -142,8 +142,8 @@ impl RaftHandle {
             batches: counters.batches.view(),
             keys: self.local().with_state(|state| state.counts().keys) as u64,
             stores_keys: self.local().with_state(State::key_location) == KeyLocation::InCluster,
-            needed_memory_bytes: self.members().needed_memory_bytes(),
-            memory_limit_bytes: self.members().memory_limit_for_warnings(),
+            needed_memory_bytes: self.peers().needed_memory_bytes(),
+            memory_limit_bytes: self.peers().memory_limit_for_warnings(),
             reads_left: self.reads().reads_left(),
             site_lags: site_lags.map(|(site, lag)| (site, lag.seconds)).collect(),
             // The caller overrides this value with the actual root key status.

@@ -79,7 +79,7 @@ impl Membership {
 
         let applied_index = self.local.applied_index();
         loop {
-            let statuses = self.members.query_members().await;
+            let statuses = self.peers.query_members().await;
             let others = statuses.iter().map(|(member, status)| Voter {
                 id: member.id,
                 name: member.member.name.clone(),
@@ -113,7 +113,7 @@ impl Membership {
         }
 
         let silent_voters = self
-            .members
+            .peers
             .query_members()
             .await
             .into_iter()
@@ -138,7 +138,7 @@ impl Membership {
     /// Returns the comma-separated names of the other voters that don't respond. Empty if all
     /// respond.
     pub(crate) async fn unresponsive_voters(&self) -> String {
-        self.members
+        self.peers
             .query_members()
             .await
             .into_iter()

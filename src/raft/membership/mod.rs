@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 use crate::election::Elections;
 use crate::local_node::LocalNode;
 use crate::member_records::MemberRecorder;
-use crate::members::Members;
+use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::requests::reads::Reads;
 use crate::transport::dial::Dialer;
@@ -29,7 +29,7 @@ use crate::transport::dial::Dialer;
 /// Admits, promotes, demotes and removes members.
 pub struct Membership {
     local: Arc<LocalNode>,
-    members: Arc<Members>,
+    peers: Arc<Peers>,
     elections: Arc<Elections>,
     recovery: Arc<Recovery>,
     reads: Arc<Reads>,
@@ -42,7 +42,7 @@ pub struct Membership {
 impl Membership {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
-        members: &Arc<Members>,
+        peers: &Arc<Peers>,
         elections: &Arc<Elections>,
         recovery: &Arc<Recovery>,
         reads: &Arc<Reads>,
@@ -51,7 +51,7 @@ impl Membership {
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
-            members: Arc::clone(members),
+            peers: Arc::clone(peers),
             recovery: Arc::clone(recovery),
             reads: Arc::clone(reads),
             elections: Arc::clone(elections),

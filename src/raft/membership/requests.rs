@@ -78,7 +78,7 @@ impl Membership {
 
     /// Removes the member named `name`, whether or not it is running. `force` skips the checks that
     /// a majority of the remaining voters is available, and that no member has a
-    /// [`MemberObjection`](crate::members::survey::MemberObjection).
+    /// [`MemberObjection`](crate::peers::survey::MemberObjection).
     ///
     /// # Errors
     ///

@@ -182,7 +182,7 @@ impl Membership {
         let level = self.local.with_state(State::level);
         let applied = self.local.applied_index();
         let ready_members = self
-            .members
+            .peers
             .query_members()
             .await
             .into_iter()

@@ -151,7 +151,7 @@ impl Recovery {
             }
         });
 
-        let (members, _) = tokio::join!(self.members.query_members(), join_all(probes));
+        let (members, _) = tokio::join!(self.peers.query_members(), join_all(probes));
         for (_, status) in members {
             for name in status.into_iter().flat_map(|status| status.duplicates) {
                 insert(&duplicates.reported, &name);

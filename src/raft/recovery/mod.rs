@@ -19,8 +19,8 @@ use tokio::sync::Notify;
 
 use crate::error::ClusterError;
 use crate::local_node::LocalNode;
-use crate::members::Members;
-use crate::members::survey::MemberObjection;
+use crate::peers::Peers;
+use crate::peers::survey::MemberObjection;
 use crate::recovery::duplicate::DuplicateClusters;
 use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::transport::dial::Dialer;
@@ -29,7 +29,7 @@ use crate::transport::dial::Dialer;
 /// cluster with its ID.
 pub struct Recovery {
     local: Arc<LocalNode>,
-    members: Arc<Members>,
+    peers: Arc<Peers>,
     dialer: Dialer,
     leader_rejection: Arc<LeaderRejectionTracker>,
     /// Whether other members have reported that this node was removed.
@@ -45,13 +45,13 @@ pub struct Recovery {
 impl Recovery {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
-        members: &Arc<Members>,
+        peers: &Arc<Peers>,
         dialer: Dialer,
         leader_rejection: Arc<LeaderRejectionTracker>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
-            members: Arc::clone(members),
+            peers: Arc::clone(peers),
             dialer,
             leader_rejection,
             is_removed: AtomicBool::new(Departure::Removed.is_stored_in(local.storage.directory())),
@@ -104,7 +104,7 @@ impl Recovery {
             return Err(MemberObjection::Duplicated(names));
         }
 
-        match self.members.survey_members().await.objection() {
+        match self.peers.survey_members().await.objection() {
             Some(objection) => Err(objection),
             None => Ok(()),
         }

@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::local_node::Raft;
-use crate::members::survey::{MemberObjection, MemberResponse, MemberSurvey};
+use crate::peers::survey::{MemberObjection, MemberResponse, MemberSurvey};
 use crate::request_id::request_id;
 use crate::settings::Settings;
 use crate::settings::wildcard_addresses::is_wildcard;

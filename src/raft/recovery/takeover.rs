@@ -18,7 +18,7 @@ use std::time::Duration;
 use keswick_storage::{NodeId, ObjectionId, PreparedTakeover, Storage};
 use tokio::time::Instant;
 
-use crate::members::survey::{MemberObjection, MemberSurvey};
+use crate::peers::survey::{MemberObjection, MemberSurvey};
 use crate::recovery::single_node::{
     MemberAccess, RecoveryError, RejectingMember, StoredClusterInfo, Survivors,
 };

@@ -21,8 +21,8 @@ use tracing::Instrument as _;
 use crate::error::{ClusterError, ProposeError, is_refusal};
 use crate::limits::PROPOSE_TIMEOUT;
 use crate::local_node::LocalNode;
-use crate::members::Members;
 use crate::messages::CommittedBatch;
+use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::request_id::{new_proposals, request_id};
 use crate::requests::actor::Proposer;
@@ -35,7 +35,7 @@ use crate::view::ClusterView;
 /// Proposes changes to the cluster.
 pub struct Writes {
     local: Arc<LocalNode>,
-    members: Arc<Members>,
+    peers: Arc<Peers>,
     recovery: Arc<Recovery>,
     pub(crate) proposer: Proposer,
     retry_policy: LeaderRetryPolicy,
@@ -45,7 +45,7 @@ pub struct Writes {
 impl Writes {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
-        members: &Arc<Members>,
+        peers: &Arc<Peers>,
         recovery: &Arc<Recovery>,
         proposer: Proposer,
         retry_policy: LeaderRetryPolicy,
@@ -53,7 +53,7 @@ impl Writes {
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
-            members: Arc::clone(members),
+            peers: Arc::clone(peers),
             recovery: Arc::clone(recovery),
             proposer,
             retry_policy,
@@ -271,7 +271,7 @@ impl Writes {
         timeout: Duration,
     ) -> Result<CommittedBatch, ProposeError> {
         self.check_writable(&proposals)?;
-        self.members
+        self.peers
             .check_space_of_majority(are_revocations(&proposals))
             .await?;
 

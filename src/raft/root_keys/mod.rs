@@ -11,7 +11,7 @@ use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
 
 use crate::local_node::LocalNode;
-use crate::members::Members;
+use crate::peers::Peers;
 use crate::requests::reads::Reads;
 use crate::root_keys::request::RootKeyRequestHandler;
 use crate::root_keys::used::UsedRootKeys;
@@ -22,7 +22,7 @@ use crate::transport::tls::{ClusterTls, TlsError};
 /// shares.
 pub struct RootKeys {
     local: Arc<LocalNode>,
-    members: Arc<Members>,
+    peers: Arc<Peers>,
     reads: Arc<Reads>,
     pub(crate) tls: ClusterTls,
     /// IDs of the root keys that this node has loaded. Reported to other nodes.
@@ -39,14 +39,14 @@ pub struct RootKeys {
 impl RootKeys {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
-        members: &Arc<Members>,
+        peers: &Arc<Peers>,
         reads: &Arc<Reads>,
         tls: ClusterTls,
         loaded: Published<Vec<RootKeyId>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
-            members: Arc::clone(members),
+            peers: Arc::clone(peers),
             reads: Arc::clone(reads),
             tls,
             loaded,

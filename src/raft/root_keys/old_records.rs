@@ -26,8 +26,8 @@ use crate::election::Elections;
 use crate::election::leadership_transfer::transfer_leadership;
 use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
-use crate::members::Members;
 use crate::messages::NodeDescription;
+use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::view::{MemberView, OtherCopies};
 
@@ -128,7 +128,7 @@ fn list(paths: &[PathBuf]) -> String {
 /// Erases purged keys and records of former root keys from this node's disk.
 pub struct OldRecords {
     local: Arc<LocalNode>,
-    members: Arc<Members>,
+    peers: Arc<Peers>,
     elections: Arc<Elections>,
     recovery: Arc<Recovery>,
     /// Whether this node is rewriting its database. Reported to other nodes.
@@ -139,13 +139,13 @@ pub struct OldRecords {
 impl OldRecords {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
-        members: &Arc<Members>,
+        peers: &Arc<Peers>,
         elections: &Arc<Elections>,
         recovery: &Arc<Recovery>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
-            members: Arc::clone(members),
+            peers: Arc::clone(peers),
             elections: Arc::clone(elections),
             recovery: Arc::clone(recovery),
             renews_database: AtomicBool::new(false),
@@ -429,7 +429,7 @@ async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
     let current_epoch = old_records
         .local
         .with_state(|state| state.current_root().map(|root| root.epoch));
-    let statuses = old_records.members.query_members().await;
+    let statuses = old_records.peers.query_members().await;
     statuses
         .iter()
         .map(|(member, status)| PeerRewriteStatus::new(member, status.as_ref(), current_epoch))

@@ -184,7 +184,7 @@ impl RootKeys {
         };
 
         let others = self
-            .members
+            .peers
             .query_members()
             .await
             .into_iter()

@@ -45,7 +45,7 @@ impl ControlRpc for RaftHandle {
                 used_root_keys: self.root_keys().used_root_keys(),
                 is_disk_full: self.local().storage.is_nearly_full(),
                 takes_revocations: self.local().storage.has_space_for(DiskUse::Revocation),
-                can_migrate: **self.members().can_migrate.load(),
+                can_migrate: **self.peers().can_migrate.load(),
                 applied: Some(self.local().applied_index()),
                 version: VERSION.to_owned(),
                 phase: self.phase().map_or("", Phase::as_str).to_owned(),
@@ -61,12 +61,12 @@ impl ControlRpc for RaftHandle {
                     .contact_age()
                     .is_some_and(|age| age <= self.local().settings().election_timeout_max()),
                 has_left: self.recovery().is_removed() || self.recovery().is_excluded(),
-                process_id: Some(self.members().dialer.process_id),
+                process_id: Some(self.peers().dialer.process_id),
                 rejects_leader: self.recovery().conflicts_with_leader(),
                 other_copies: self.old_records().other_copies(),
-                memory_limit: self.members().reported_memory_limit(),
+                memory_limit: self.peers().reported_memory_limit(),
                 settings: Some(self.local().settings.shared()),
-                backups: **self.members().snapshot_status.load(),
+                backups: **self.peers().snapshot_status.load(),
                 site: self.local().settings.site.clone(),
                 last_log_id,
             }
@@ -87,7 +87,7 @@ impl ControlRpc for RaftHandle {
     }
 
     fn merge_job_times(&self, times: BackupJobTimes) -> BackupJobTimes {
-        let source = self.members().snapshot_files.get();
+        let source = self.peers().snapshot_files.get();
         source.map_or(times, |source| source.merge_job_times(times))
     }
 
@@ -104,7 +104,7 @@ impl ControlRpc for RaftHandle {
     }
 
     fn probe_keystore(&self, probe: SharedKeystoreChallenge) -> RpcFuture<'_, KeystoreProbeResult> {
-        Box::pin(self.members().handle_probe(probe))
+        Box::pin(self.peers().handle_probe(probe))
     }
 
     fn root_key_for(

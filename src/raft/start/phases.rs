@@ -28,10 +28,10 @@ use crate::levels::{FeatureLevels, manage_feature_level};
 use crate::local_node::{LocalNode, Raft};
 use crate::log_compaction::LogCompactor;
 use crate::member_records::{MemberRecorder, watch_members};
-use crate::members::Members;
 use crate::membership::Membership;
 use crate::membership::bootstrapper::Bootstrapper;
 use crate::membership::joint_consensus::finish_membership_changes;
+use crate::peers::Peers;
 use crate::recovery::Recovery;
 use crate::recovery::departure::{watch_exclusion, watch_leader_rejection, watch_removal};
 use crate::recovery::duplicate::watch_for_duplicates;
@@ -234,7 +234,7 @@ impl Core {
         let local = Arc::clone(&self.local);
         let dialer = self.transport.dialer.clone();
 
-        let members = Members::new(&local, dialer.clone(), can_migrate);
+        let peers = Peers::new(&local, dialer.clone(), can_migrate);
         let elections = Elections::new(
             &local,
             dialer.clone(),
@@ -244,7 +244,7 @@ impl Core {
         );
         let recovery = Recovery::new(
             &local,
-            &members,
+            &peers,
             dialer.clone(),
             Arc::clone(&self.leader_rejection),
         );
@@ -258,25 +258,25 @@ impl Core {
         );
         let writes = Writes::new(
             &local,
-            &members,
+            &peers,
             &recovery,
             queues.proposer.clone(),
             queues.retry_policy.clone(),
             Arc::clone(&self.stats),
         );
 
-        let records = MemberRecorder::new(&local, &writes, &members);
-        let levels = FeatureLevels::new(&local, &members, &elections, &recovery, &reads, &writes);
+        let records = MemberRecorder::new(&local, &writes, &peers);
+        let levels = FeatureLevels::new(&local, &peers, &elections, &recovery, &reads, &writes);
         let root_keys = RootKeys::new(
             &local,
-            &members,
+            &peers,
             &reads,
             self.transport.tls.clone(),
             root_keys,
         );
 
         let node = RaftHandle::new(Components {
-            old_records: OldRecords::new(&local, &members, &elections, &recovery),
+            old_records: OldRecords::new(&local, &peers, &elections, &recovery),
             bootstrapper: Bootstrapper::new(
                 &local,
                 &elections,
@@ -287,7 +287,7 @@ impl Core {
                 dialer.clone(),
             ),
             membership: Membership::new(
-                &local, &members, &elections, &recovery, &reads, &records, dialer,
+                &local, &peers, &elections, &recovery, &reads, &records, dialer,
             ),
             without_quorum: ReadsWithoutQuorum::new(
                 &local,
@@ -297,7 +297,7 @@ impl Core {
             ),
             status_sources: StatusSources::default(),
             local,
-            members,
+            peers,
             elections,
             recovery,
             reads,
@@ -371,7 +371,7 @@ pub(super) fn spawn_maintenance(
         task::spawn_on(runtime, run_root_key_recorder(node.root_keys().clone())),
         task::spawn_on(runtime, watch_for_duplicates(node.recovery().clone())),
         task::spawn_on(runtime, watch_exclusion(node.recovery().clone())),
-        task::spawn_on(runtime, watch_members(node.members().clone(), records)),
+        task::spawn_on(runtime, watch_members(node.peers().clone(), records)),
         task::spawn_on(runtime, watch_leader_rejection(node.recovery().clone())),
         task::spawn_on(
             runtime,

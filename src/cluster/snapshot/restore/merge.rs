@@ -130,7 +130,7 @@ impl RestoreCoordinator {
 
             // Wait for the other members, because all of them must have a key version before it is
             // used for encryption.
-            self.raft.members().until_applied_by_all().await;
+            self.raft.peers().until_applied_by_all().await;
 
             let mut unfinished = Vec::new();
             for chunk in names.chunks(RESEAL_BATCH) {

@@ -64,10 +64,10 @@ impl SnapshotNode for RaftHandle {
     }
 
     fn announce(&self, status: Option<SnapshotStatus>) {
-        self.members().set_snapshot_status(status);
+        self.peers().set_snapshot_status(status);
     }
 
     async fn others(&self) -> Vec<(NodeId, SnapshotStatus)> {
-        self.members().snapshot_status_of_members().await
+        self.peers().snapshot_status_of_members().await
     }
 }

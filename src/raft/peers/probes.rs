@@ -18,7 +18,7 @@ use keswick_wire::diagnosis::ReportScope;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::DESCRIBE_TIMEOUT;
-use crate::members::Members;
+use crate::peers::Peers;
 use crate::view::MemberView;
 
 /// How often the other members are probed.
@@ -209,7 +209,7 @@ impl KnownTime {
     }
 }
 
-impl Members {
+impl Peers {
     /// Queries the clocks of the other members until a majority agrees. `wall_clock` returns this
     /// node's time.
     pub async fn time(&self, wall_clock: fn() -> Timestamp) -> MembersTime {

@@ -18,8 +18,8 @@ use keswick_storage::NodeId;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::limits::DESCRIBE_TIMEOUT;
-use crate::members::Members;
 use crate::messages::NodeDescription;
+use crate::peers::Peers;
 use crate::settings::MemberSettings;
 
 /// How often the other members are queried.
@@ -69,7 +69,7 @@ impl LastReports {
     }
 }
 
-impl Members {
+impl Peers {
     /// Returns the longest `cluster.keep_deleted` that is known of another member, in hours, or 0
     /// if none is known.
     pub fn longest_retention_hours(&self) -> u32 {

@@ -10,8 +10,8 @@ use keswick_wire::backup::MemberSnapshots;
 use keswick_wire::backup_job::BackupJobTimes;
 
 use crate::error::SnapshotReadError;
-use crate::members::Members;
 use crate::messages::SnapshotStatus;
+use crate::peers::Peers;
 
 /// A state with every change that the cluster had acknowledged at a known time.
 pub struct ConfirmedState {
@@ -38,7 +38,7 @@ pub trait SnapshotFileSource: Send + Sync {
     fn read(&self, name: String, offset: u64) -> BoxFuture<'_, Result<Bytes, SnapshotReadError>>;
 }
 
-impl Members {
+impl Peers {
     /// Sets the source of this node's files. Only the first call has an effect.
     pub fn set_snapshot_files(&self, source: impl SnapshotFileSource + 'static) {
         let _ = self.snapshot_files.set(Box::new(source));

@@ -15,8 +15,8 @@ use keswick_storage::NodeId;
 
 use crate::error::{ClusterError, MembershipError};
 use crate::limits::DESCRIBE_TIMEOUT;
-use crate::members::Members;
 use crate::messages::NodeDescription;
+use crate::peers::Peers;
 use crate::transport::dial::Dialer;
 use crate::view::{MemberView, ReportedMemberStatus};
 
@@ -168,7 +168,7 @@ impl MemberSurvey {
     }
 }
 
-impl Members {
+impl Peers {
     /// Queries the status of all other members concurrently. A member's status is `None` if it
     /// doesn't respond, or if a different node responds at its address.
     pub(crate) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {

@@ -12,12 +12,12 @@ use futures_util::future::{Either, join_all, select};
 use keswick_base::phase::Phase;
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
 
-use crate::members::Members;
-use crate::members::survey::MemberResponse;
 use crate::messages::{NodeDescription, NodeRef};
+use crate::peers::Peers;
+use crate::peers::survey::MemberResponse;
 use crate::view::MemberView;
 
-impl Members {
+impl Peers {
     /// Requests the reports of all other members concurrently, and waits up to `timeout` for them.
     pub async fn collect_reports(
         &self,

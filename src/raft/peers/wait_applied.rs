@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::survey::MemberResponse;
 use crate::limits::{DESCRIBE_TIMEOUT, PROPAGATION_TIMEOUT};
-use crate::members::Members;
+use crate::peers::Peers;
 use crate::view::MemberView;
 
 /// How often a member is polled while waiting for it to apply a change.
 const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Members {
+impl Peers {
     /// Waits up to [`PROPAGATION_TIMEOUT`] for all members to catch up with this node. Skips
     /// members that don't respond. Returns whether every node that may still serve keys has caught
     /// up.

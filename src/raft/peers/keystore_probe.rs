@@ -6,8 +6,8 @@ use std::future::Future;
 use std::pin::Pin;
 
 use crate::limits::KEYSTORE_PROBE_TIMEOUT;
-use crate::members::Members;
 use crate::messages::{KeystoreProbeResult, NodeRef, SharedKeystoreChallenge};
+use crate::peers::Peers;
 
 /// Future that resolves to the result of a keystore probe.
 pub(crate) type ProbeFuture = Pin<Box<dyn Future<Output = KeystoreProbeResult> + Send>>;
@@ -15,7 +15,7 @@ pub(crate) type ProbeFuture = Pin<Box<dyn Future<Output = KeystoreProbeResult> +
 /// Handler for keystore probes.
 pub(crate) type ProbeHandler = Box<dyn Fn(SharedKeystoreChallenge) -> ProbeFuture + Send + Sync>;
 
-impl Members {
+impl Peers {
     /// Sets the handler for keystore probes from other nodes. Only the first call has an effect.
     pub fn set_probe_handler<F>(
         &self,

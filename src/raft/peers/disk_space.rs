@@ -10,10 +10,10 @@ use keswick_storage::next_index;
 
 use crate::error::ClusterError;
 use crate::limits::APPEND_ENTRIES_MAX;
-use crate::members::Members;
 use crate::messages::NodeDescription;
+use crate::peers::Peers;
 
-impl Members {
+impl Peers {
     /// Checks on the leader that full disks don't keep a change from being committed. Queries the
     /// members only if their last reports suggest that too many disks are full.
     ///

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use keswick_base::memory::needed_bytes;
 use keswick_state_machine::State;
 
-use crate::members::Members;
+use crate::peers::Peers;
 use crate::view::ClusterView;
 
 /// The smallest memory limit of all members.
@@ -18,7 +18,7 @@ pub struct MemoryLimit {
     pub bytes: u64,
 }
 
-impl Members {
+impl Peers {
     /// Sets the memory that this node may use.
     pub fn set_memory_limit(&self, bytes: Option<u64>) {
         self.memory_limit.publish(bytes);

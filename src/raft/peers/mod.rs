@@ -20,17 +20,17 @@ use std::sync::{Arc, OnceLock};
 use keswick_base::tasks::published::Published;
 
 use crate::local_node::LocalNode;
-use crate::members::keystore_probe::ProbeHandler;
-use crate::members::probes::{KnownTime, ReportedPauses, RoundTrips};
-use crate::members::settings::LastReports;
-use crate::members::sites::MissingEntries;
-use crate::members::snapshot_status::SnapshotFileSource;
-use crate::members::withdrawals::Checkpoints;
 use crate::messages::SnapshotStatus;
+use crate::peers::keystore_probe::ProbeHandler;
+use crate::peers::probes::{KnownTime, ReportedPauses, RoundTrips};
+use crate::peers::settings::LastReports;
+use crate::peers::sites::MissingEntries;
+use crate::peers::snapshot_status::SnapshotFileSource;
+use crate::peers::withdrawals::Checkpoints;
 use crate::transport::dial::Dialer;
 
 /// Queries the other members, and remembers their reports.
-pub struct Members {
+pub struct Peers {
     local: Arc<LocalNode>,
     pub(crate) dialer: Dialer,
     /// Whether this node can take part in a key migration. Reported to other nodes.
@@ -58,7 +58,7 @@ pub struct Members {
     keystore_probe: OnceLock<ProbeHandler>,
 }
 
-impl Members {
+impl Peers {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
         dialer: Dialer,

@@ -19,8 +19,8 @@ use keswick_storage::NodeId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::members::Members;
-use crate::members::settings::LastReport;
+use crate::peers::Peers;
+use crate::peers::settings::LastReport;
 
 /// Time that is added to a member's `cluster.stale_reads` for messages in flight.
 const STALE_READS_MARGIN: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ impl Checkpoints {
     }
 }
 
-impl Members {
+impl Peers {
     /// Adds a checkpoint if the state has progressed since the last one.
     pub(crate) fn record_checkpoint(&self) {
         let progress = self.progress();

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use keswick_wire::cluster::SiteLag;
 use tokio::time::Instant;
 
-use crate::members::Members;
+use crate::peers::Peers;
 
 /// One missing entry for each site that is behind, by site name.
 pub(super) type MissingEntries = BTreeMap<String, MissingEntry>;
@@ -32,7 +32,7 @@ impl MissingEntry {
     }
 }
 
-impl Members {
+impl Peers {
     /// Returns how far each other site was behind this node when its members last responded. Empty
     /// without a quorum, because this node may then be behind itself.
     pub fn site_lags(&self) -> BTreeMap<String, SiteLag> {
