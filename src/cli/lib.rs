@@ -12,12 +12,12 @@ mod access;
 mod args;
 mod audit;
 mod backup;
+mod cert;
 mod cluster;
 mod command_line;
 mod completion;
 mod connect;
 mod default_keys;
-mod deploy;
 mod diagnose;
 mod diagnosis;
 mod failure;
@@ -42,7 +42,6 @@ mod report;
 mod runtime;
 mod server;
 mod signals;
-mod snapshot_files;
 mod status;
 mod terminal;
 mod unchecked;
@@ -62,9 +61,9 @@ use keswick_base::os::support::require_unix;
 use keswick_base::os::system;
 use keswick_node::harden;
 
+use cert::args::CertCommand;
 use command_line::{Cli, Command, usage};
 use failure::Failure;
-use init::args::CertCommand;
 use key::args::KeyCommand;
 use kv::args::KvCommand;
 use runtime::{block_on, block_on_with_progress, block_on_without_ctrl_c_handler};
@@ -171,7 +170,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Ls(args)) => block_on_with_progress(ls::run(args)),
         Some(Command::Cert {
             command: CertCommand::Renew(args),
-        }) => block_on_with_progress(init::renew::run(args)),
+        }) => block_on_with_progress(cert::renew(args)),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Backup(args)) => backup::run(args),
         Some(Command::Cluster { command }) => cluster::run(command, |args| {

@@ -2,12 +2,17 @@
 
 use keswick_deployment::unchecked::{Notice, Unchecked};
 
-use crate::terminal::output::{print_labeled_error, print_note};
+use crate::terminal::output::{Output, print_labeled_error, print_note};
 
 pub(crate) fn print_notice(notice: Notice) {
     match notice {
         Notice::Warning(text) => print_labeled_error("WARNING:", &text),
         Notice::Note(text) => print_note(&text),
+        Notice::Caution(text) => print_labeled_error("NOTE:", &text),
+        Notice::Change(text) => {
+            // Ignore the error: the command's final output fails too, and reports it.
+            let _ = Output::detect().print(&text);
+        }
     }
 }
 

@@ -56,6 +56,7 @@ mod snapshot;
 mod stream;
 mod transport;
 mod vault_keys;
+pub mod wait;
 
 pub use backup::BackupSource;
 pub use endpoint::{server_url, without_scheme};

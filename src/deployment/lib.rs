@@ -1,7 +1,9 @@
 //! The files from which a cluster is deployed, and the decisions about them.
 //!
 //! * [`directory`] reads and changes what `kes init` writes, and compares it with the cluster.
-//! * [`playbook`] plans what Ansible changes on each host.
+//! * [`init`] writes such a directory. [`add_node`], [`save_id`] and [`renew`] change it later.
+//! * [`restore`] checks a kept copy of the directory against a snapshot.
+//! * [`playbook`] plans what Ansible changes on each host, and checks the results.
 //! * [`access`] has the presets of policies, and finds out who may use which keys.
 //! * [`grant`] writes the credentials and settings of an application.
 //! * [`concurrent_reads`] sends a request for each of many names.
@@ -10,13 +12,19 @@
 //! or callback.
 
 pub mod access;
+pub mod add_node;
 pub mod api_key_file;
 pub mod concurrent_reads;
 pub mod directory;
 pub mod environment_file;
 mod error;
 pub mod grant;
+pub mod init;
+mod notice;
 pub mod playbook;
+pub mod renew;
+pub mod restore;
+pub mod save_id;
 pub mod survey;
 pub mod unchecked;
 pub mod written_environment;

@@ -5,12 +5,18 @@ use std::time::Duration;
 
 use keswick_client::ClientError;
 
-/// A message for the user that is no part of a command's result.
+/// A message for the user that must appear even if the command fails later.
+#[derive(Clone, PartialEq)]
 pub enum Notice {
     /// The user should act on the message.
     Warning(String),
+    /// The user must not overlook the message, although nothing is wrong yet.
+    Caution(String),
     /// The message only informs.
     Note(String),
+    /// The command has changed something. The text is part of its output, and ends with a line
+    /// break.
+    Change(String),
 }
 
 /// Why a check has no complete result.

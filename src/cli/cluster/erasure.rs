@@ -14,12 +14,13 @@ use std::time::Duration;
 use keswick_base::text::lists::names_of_total;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
+use keswick_client::wait::NotYet;
 use keswick_wire::cluster::{ClusterStatus, ErasureSummary, MemberStatus};
 
 use super::{json_text, rows};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::Output;
-use crate::wait::{NotYet, wait_until};
+use crate::wait::wait_until;
 
 /// How long the command waits for the members. They continue without it.
 const WAIT_MAX: Duration = Duration::from_secs(60);

@@ -9,7 +9,9 @@
 //! The *directory of `kes init`* has the configuration of each node, and lists of the members.
 //! Commands that add or remove a member also update these lists.
 
+mod add;
 pub(crate) mod args;
+mod deploy_step;
 mod erasure;
 mod join_secret;
 mod members;
@@ -19,6 +21,7 @@ mod recover;
 mod request;
 mod reset;
 mod root_key;
+mod save_id;
 mod shares;
 mod site;
 mod snapshot;
@@ -35,11 +38,10 @@ use self::site::args::SiteCommand;
 use super::connect;
 use super::diagnose::args::DiagnoseArgs;
 use super::failure::Failure;
-use super::init::{add_node, save_id};
 use super::terminal::output::{Output, report_change};
 use super::terminal::watch::watch;
 use super::terminal::width::{columns, pad};
-use super::{block_on, deploy, loaded_directory};
+use super::{block_on, loaded_directory};
 use args::{ClusterCommand, ServerCommandArgs};
 
 /// Runs `kes cluster`. `diagnose` runs `kes cluster diagnose`, another name of `kes diagnose`.
@@ -59,15 +61,8 @@ pub(crate) fn run(
         Plan::ShowSnapshot(args) => snapshot_show::run(args),
         Plan::ListSnapshots(args) => block_on(snapshot_ls::run(args)),
         Plan::Diagnose(args) => diagnose(args),
-        Plan::Add(args) => block_on(async {
-            let client = add_node::run(args).await?;
-            // There is no client with `--files-only`, which doesn't change the members.
-            if let Some(client) = client {
-                members::advise_after_addition(&client).await;
-            }
-            Ok(())
-        }),
-        Plan::DeployStep(args) => block_on(deploy::run(args)),
+        Plan::Add(args) => block_on(add::run(args)),
+        Plan::DeployStep(args) => block_on(deploy_step::run(args)),
         Plan::SaveId(args) => block_on(save_id::run(args)),
         Plan::Server(call, request) => {
             // `status` and `snapshot save` handle '--json' themselves, and indent their JSON at a

@@ -5,20 +5,18 @@ use std::path::Path;
 use keswick_wire::cluster::JoinRequest;
 
 use super::args::{
-    ClusterCommand, EssentialKeyCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs,
-    MigrateCommand, RecoverArgs, RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs,
-    RootKeySplitArgs, RootKeyWrapArgs, ServerCommandArgs, SnapshotCommand, SnapshotShowArgs,
-    UnsealArgs,
+    AddArgs, ClusterCommand, DeployStepArgs, EssentialKeyCommand, JoinArgs, JoinSecretCommand,
+    JoinSecretNewArgs, MigrateCommand, RecoverArgs, RootKeyCombineArgs, RootKeyCommand,
+    RootKeyNewArgs, RootKeySplitArgs, RootKeyWrapArgs, SaveIdArgs, ServerCommandArgs,
+    SnapshotCommand, SnapshotShowArgs, UnsealArgs,
 };
 use super::members::MemberRemovalArgs;
 use super::request::Request;
 use super::site::args::SiteCommand;
 use super::{snapshot, snapshot_ls};
 use crate::args::positional::Arguments;
-use crate::deploy;
 use crate::diagnose::args::DiagnoseArgs;
 use crate::failure::Failure;
-use crate::init::args::{AddArgs, SaveIdArgs};
 
 /// A `kes cluster` command whose arguments have been checked.
 pub(super) enum Plan<'a> {
@@ -49,7 +47,7 @@ pub(super) enum Plan<'a> {
     /// Writes the ID of the cluster into configuration files.
     SaveId(&'a SaveIdArgs),
     /// Runs one step of an Ansible playbook, and prints the result by which the playbook continues.
-    DeployStep(&'a deploy::args::DeployStepArgs),
+    DeployStep(&'a DeployStepArgs),
     /// Sends a request to a server.
     Server(&'a ServerCommandArgs, Request<'a>),
 }

@@ -16,6 +16,8 @@ use keswick_base::text::units::size;
 use keswick_client::{Client, SavedSnapshot};
 use keswick_deployment::directory::deployed::Deployed;
 use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::restore::restored::{report_other_snapshots, warn_of_missing_keys};
+use keswick_deployment::restore::settings;
 use keswick_wire::cluster::{MergeSummary, SnapshotSummary, TruncatedKeyList};
 
 use super::args::{RestoreArgs, SnapshotMergeArgs};
@@ -23,12 +25,11 @@ use super::snapshot_bucket::{BucketPath, SAVE_CONTEXT};
 use super::{json_text, rows};
 use crate::failure::{Failure, OrFailure};
 use crate::loaded_directory;
-use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_keys};
-use crate::snapshot_files::settings;
 use crate::terminal::output::{
     Output, print_labeled_error, print_note, print_stderr, with_warnings,
 };
 use crate::terminal::progress::with_transfer_progress;
+use crate::unchecked::print_notice;
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or
 /// with `json`. `config` describes the object store if `path` is a URL. `force` allows replacing an
@@ -209,8 +210,8 @@ pub(super) async fn restore(
         None => None,
     };
     // Point out other snapshots that the operator must know of, and keys that are missing.
-    report_other_snapshots(client, path, modified, start).await;
-    warn_of_missing_keys(client, &summary).await;
+    report_other_snapshots(client, path, modified, start, print_notice).await;
+    warn_of_missing_keys(client, &summary, print_notice).await;
 
     if !output.terminal {
         print_stderr(&follow_up_advice);

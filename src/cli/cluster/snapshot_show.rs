@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
-use keswick_deployment::directory::DEFAULT_DIRECTORY;
 use keswick_deployment::directory::node_config::NodeConfig;
+use keswick_deployment::directory::{DEFAULT_DIRECTORY, ROOT_KEY_FILE};
+use keswick_deployment::restore::restored::warn_if_named_in_future;
+use keswick_deployment::restore::root_keys;
 use keswick_node::{RootKeyFile, open_snapshot_file};
 use keswick_state_machine::{State, WholeKey};
 use serde::Serialize;
@@ -21,12 +23,10 @@ use super::snapshot_bucket::BucketPath;
 use super::{json_text, rows};
 use crate::args::positional::Arguments;
 use crate::failure::Failure;
-use crate::init::ROOT_KEY_FILE;
 use crate::runtime::block_on_without_ctrl_c_handler;
-use crate::snapshot_files::restored::warn_if_named_in_future;
-use crate::snapshot_files::root_keys;
 use crate::terminal::output::Output;
 use crate::terminal::progress::{with_blocking_progress, with_progress};
+use crate::unchecked::print_notice;
 
 /// Configuration file of a node that is installed on this host.
 const INSTALLED_CONFIG: &str = "/etc/kes/config.yml";
@@ -111,7 +111,7 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     let RootKeySource { key_file, config } = RootKeySource::choose(args);
     // This is `None` if `path` is a local file, and not an `s3://` URL.
     let bucket_object = BucketPath::object(path, config)?;
-    let not_opened = |reason: String| root_keys::not_opened(path, &reason);
+    let not_opened = |reason: String| Failure::from(root_keys::not_opened(path, &reason));
 
     // Let Ctrl-C end the process, because reading the snapshot blocks a thread.
     block_on_without_ctrl_c_handler(async {
@@ -130,7 +130,7 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
         };
         let state = state.map_err(not_opened)?;
 
-        warn_if_named_in_future(path);
+        warn_if_named_in_future(path, print_notice);
 
         let output = Output::detect();
         let content = Content::of(&state);
@@ -151,7 +151,7 @@ async fn open_root_keys(
     let file = key
         .map(|path| RootKeyFile::read("--key", path))
         .transpose()?;
-    root_keys::open(config, file).await
+    root_keys::open(config, file, print_notice).await
 }
 
 impl<'a> Content<'a> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;
 use keswick_client::Client;
+use keswick_client::wait::NotYet;
 use keswick_wire::backup_job::BackupJobStatus;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
 
@@ -16,7 +17,7 @@ use super::{json_text, rows};
 use crate::failure::{Failure, NO_PREFIX, OrFailure};
 use crate::terminal::output::{Output, Style, json};
 use crate::terminal::width::align;
-use crate::wait::{NotYet, wait_until};
+use crate::wait::wait_until;
 
 const GOOD: Style = Style::rgb(0x0000_f700).bold();
 const WARNING: Style = Style::rgb(0x00fe_de00).bold();

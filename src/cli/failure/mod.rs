@@ -10,6 +10,7 @@ use keswick_backup_folder::BackupError;
 use keswick_base::os::files::FileError;
 use keswick_base::os::support::NeedsUnix;
 use keswick_client::ClientError;
+use keswick_client::wait::WaitError;
 use keswick_deployment::DeploymentError;
 use keswick_deployment::directory::running_cluster::UnknownCluster;
 use keswick_node::data_directory::DataDirectoryError;
@@ -69,7 +70,7 @@ pub(crate) enum Failure {
     /// A directory that `kes init` has written, with the files of all nodes, could not be read or
     /// changed.
     #[error(transparent)]
-    Deployment(#[from] DeploymentError),
+    Deployment(DeploymentError),
     /// A node's data directory could not be read or changed.
     #[error(transparent)]
     DataDirectory(#[from] DataDirectoryError),
@@ -141,6 +142,32 @@ impl Failure {
     }
 }
 
+impl From<DeploymentError> for Failure {
+    fn from(error: DeploymentError) -> Self {
+        match error {
+            DeploymentError::Usage { command, message } => Self::usage(command, message),
+            DeploymentError::Server { context, source } => Self::Server {
+                context: context.to_owned(),
+                source,
+            },
+            DeploymentError::Wait(error) => error.into(),
+            error => Self::Deployment(error),
+        }
+    }
+}
+
+impl From<WaitError> for Failure {
+    fn from(error: WaitError) -> Self {
+        match error {
+            WaitError::Final(source) => Self::Server {
+                context: NO_PREFIX.to_owned(),
+                source,
+            },
+            WaitError::TimedOut { .. } => Self::Refused(error.to_string()),
+        }
+    }
+}
+
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
         match error {
@@ -151,12 +178,6 @@ impl From<BackupError> for Failure {
             error => Self::Refused(error.to_string()),
         }
     }
-}
-
-/// Returns the failure of a command that has stopped before its first change. Unlike a plain
-/// [`Failure::Refused`], its message ends with "Nothing was changed".
-pub(crate) fn refused(problem: &str) -> Failure {
-    keswick_deployment::directory::refused(problem).into()
 }
 
 /// Argument of [`OrFailure::or_failure`] for an error that is printed as it is.

@@ -5,6 +5,7 @@ pub(crate) mod table;
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::units::{amount_or_unknown, size, uptime};
+use keswick_client::wait::NotYet;
 use keswick_client::{Client, ClientError};
 use keswick_wire::status::{
     ApiRoute, CacheStatus, KeystoreMigration, KeystoreStatus, NodeStatus, StatusResponse,
@@ -18,7 +19,7 @@ use super::connect::{self, Connection};
 use super::failure::{Failure, NO_PREFIX, OrFailure};
 use super::terminal::output::{Output, Style};
 use super::terminal::watch::watch;
-use super::wait::{NotYet, wait_until};
+use super::wait::wait_until;
 
 const DOT: Style = Style::rgb(0x0000_f700).bold();
 const ENDPOINT: Style = Style::rgb(0x0000_afaf).bold();

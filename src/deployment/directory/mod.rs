@@ -32,6 +32,9 @@ pub const ADMIN_ENVIRONMENT: &str = "admin.env";
 /// Name of the configuration file in the directory of a node.
 pub const CONFIG_FILE: &str = "config.yml";
 
+/// Name of the root key file in the directory of a node.
+pub const ROOT_KEY_FILE: &str = "root.key";
+
 /// Directory of the files of a node that runs as a service.
 pub const SERVICE_HOME: &str = "/etc/kes";
 

@@ -26,7 +26,7 @@ const PHASES_WITHOUT_SERVICE: [Phase; 8] = [
 /// Kind of restart. A node is restarted to load the files that a playbook has just deployed, and
 /// the kind decides when the playbook rolls those files back.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Restart {
+pub(super) enum Restart {
     /// The other members are healthy, so the files are rolled back unless the node serves again.
     Rolling,
     /// The node or the cluster is not working, so the files stay if the node at least responds. It
@@ -35,21 +35,21 @@ pub enum Restart {
 }
 
 /// A running node whose new files need a restart.
-pub struct Candidate<'a> {
+pub(super) struct Candidate<'a> {
     /// Name of the node.
-    pub name: String,
+    pub(super) name: String,
     /// Result of [`serves_nothing`]; `false` if the node has not responded.
-    pub serves_nothing: bool,
+    pub(super) serves_nothing: bool,
     /// Whether the operator allows a restart that may interrupt clients (`kes_restart_serving`).
-    pub may_interrupt: bool,
+    pub(super) may_interrupt: bool,
     /// Names of the hosts that the operator has named as dead.
-    pub dead: &'a [String],
+    pub(super) dead: &'a [String],
 }
 
 impl Candidate<'_> {
     /// Returns how the node may be restarted, or why it may not. `status` is that of the cluster,
     /// or the reason why it is unknown.
-    pub fn decide(&self, status: Result<&ClusterStatus, String>) -> Result<Restart, String> {
+    pub(super) fn decide(&self, status: Result<&ClusterStatus, String>) -> Result<Restart, String> {
         let name = &self.name;
         if status
             .as_ref()
@@ -108,13 +108,13 @@ fn costs_quorum(status: &ClusterStatus, name: &str) -> bool {
 
 /// Returns whether a node's own `report` shows that it serves no key, and holds no entered key
 /// share. `split_keys` is the number of its root keys that have shares.
-pub fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
+pub(super) fn serves_nothing(report: &NodeReport, split_keys: usize) -> bool {
     let is_in_phase = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
     PHASES_WITHOUT_SERVICE.iter().any(is_in_phase) && report.has_no_key_shares(split_keys)
 }
 
 /// Describes the members besides `except` that can't serve requests, or returns `None` if all can.
-pub fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<String> {
+pub(super) fn unhealthy_members(status: &ClusterStatus, except: &[String]) -> Option<String> {
     let others = status
         .members
         .iter()

@@ -365,7 +365,7 @@ fn check_rotation(
 
 /// Describes which members may still have records of the former root key on their disks, or returns
 /// `None` if none has.
-pub fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
+pub(super) fn unfinished_erasure(status: &ClusterStatus) -> Option<String> {
     let names = &status.root_key.old_records;
     let copies = names
         .iter()

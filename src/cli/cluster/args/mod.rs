@@ -1,5 +1,6 @@
 //! Definitions of the commands and flags of `kes cluster`.
 
+mod directory;
 mod root_key;
 mod snapshot;
 
@@ -7,6 +8,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::directory::{AddArgs, DeployStepArgs, SaveIdArgs, Step, parse_cluster_id};
 pub(crate) use self::root_key::{
     RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs, RootKeyRotateArgs, RootKeySplitArgs,
     RootKeyWrapArgs, UnsealArgs,
@@ -17,9 +19,7 @@ pub(crate) use self::snapshot::{
 };
 use crate::args::flags::DirectoryFlag;
 use crate::args::{ColorFlag, ConnectionFlags, EnclaveFlag, WaitFlag, WatchFlag};
-use crate::deploy::args::DeployStepArgs;
 use crate::diagnose::args::DiagnoseArgs;
-use crate::init::args::{AddArgs, SaveIdArgs};
 
 /// The commands under `kes cluster`.
 #[derive(Subcommand)]

@@ -15,12 +15,13 @@ use std::time::Duration;
 
 use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
+use keswick_client::wait::NotYet;
 use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::{FormerSnapshot, MemberFacts};
 
 use super::print_line;
 use crate::failure::Failure;
-use crate::wait::{NotYet, wait_until};
+use crate::wait::wait_until;
 
 /// Time within which the members must catch up, and compare their old data.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use keswick_base::os::atomic_file::parent_of;
 use keswick_base::text::quoting::shell_word;
 use keswick_client::Client;
+use keswick_client::wait::NotYet;
 use keswick_config::ClusterConfig;
 use keswick_node::{NodeError, RecoveryMode, data_directory, former_directory, recover};
 use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
@@ -25,7 +26,7 @@ use crate::cluster::{required_config, reset, snapshot};
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_labeled_error};
-use crate::wait::{NotYet, wait_until};
+use crate::wait::wait_until;
 
 /// Time within which the operator must start the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use keswick_base::phase::Phase;
 use keswick_base::text::quoting::quote;
+use keswick_client::wait::NotYet;
 use keswick_client::{Client, ClientError};
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 
@@ -18,7 +19,7 @@ use crate::args::positional::Arguments;
 use crate::cluster::members::warn_about_voters;
 use crate::connect;
 use crate::failure::Failure;
-use crate::wait::{NotYet, wait_until};
+use crate::wait::wait_until;
 
 /// Time within which each step must succeed. A step is repeated during an election or another
 /// membership change.

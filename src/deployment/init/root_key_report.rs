@@ -8,37 +8,26 @@
 use std::path::Path;
 
 use keswick_config::edit;
-use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_node::{KeyProtection, RootKeyFile, service_list};
 
-use crate::terminal::output::{print_labeled_error, print_note};
+use crate::directory::node_config::NodeConfig;
+use crate::unchecked::Notice;
 
-#[derive(PartialEq)]
-enum Line {
-    Note(String),
-    Warning(String),
-}
-
-/// Prints the report on standard error.
-pub(super) fn print(nodes: &[NodeConfig]) {
+/// Reports on the `nodes`, without repeating what they have in common.
+pub(crate) fn report(nodes: &[NodeConfig], notify: fn(Notice)) {
     let lines = nodes.iter().flat_map(lines).collect::<Vec<_>>();
     for (index, line) in lines.iter().enumerate() {
-        let is_printed_already = lines[..index].contains(line);
-        if is_printed_already {
-            continue;
-        }
-        match line {
-            Line::Note(text) => print_note(text),
-            Line::Warning(text) => print_labeled_error("WARNING:", text),
+        if !lines[..index].contains(line) {
+            notify(line.clone());
         }
     }
 }
 
-fn lines(node: &NodeConfig) -> Vec<Line> {
+fn lines(node: &NodeConfig) -> Vec<Notice> {
     let Some(keys) = root_keys(node) else {
         let note = "the root key is not in a file of the node's directory; 'kes server --check' \
                     shows what opens it";
-        return vec![Line::Note(note.to_owned())];
+        return vec![Notice::Note(note.to_owned())];
     };
 
     let services =
@@ -47,14 +36,14 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
     for key in &keys {
         // The usual single key in a plain file requires nothing of the operator.
         if keys.len() > 1 || key.wrapped().is_some() || key.shares().is_some() {
-            lines.push(Line::Note(key.to_string()));
+            lines.push(Notice::Note(key.to_string()));
         }
 
         // The services that have wrapped the key, but that the configuration lacks.
         let missing = key.unconfigured_services(&services);
         let has_no_configured_service = missing.len() == key.services().count();
         if key.shares().is_some() && has_no_configured_service {
-            lines.push(Line::Note(format!(
+            lines.push(Notice::Note(format!(
                 "after the start, enter the shares of root key {} with 'kes cluster unseal'",
                 key.id()
             )));
@@ -74,12 +63,12 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
                      deploy/auto-unseal.md"
                 )
             };
-            lines.push(Line::Warning(warning));
+            lines.push(Notice::Warning(warning));
         }
 
         // Warn of the opposite mismatch too: configured services that have not wrapped the key.
         if let Some(problem) = key.unused_services_warning(&services) {
-            lines.push(Line::Warning(format!(
+            lines.push(Notice::Warning(format!(
                 "{problem}; use the root key file of the cluster's nodes, or run 'kes cluster \
                  root-key wrap'"
             )));
@@ -87,7 +76,7 @@ fn lines(node: &NodeConfig) -> Vec<Line> {
     }
 
     if keys.len() > 1 {
-        lines.push(Line::Note(
+        lines.push(Notice::Note(
             "a new node must open all of these root keys at its first start".to_owned(),
         ));
     }

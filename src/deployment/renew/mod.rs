@@ -24,111 +24,116 @@ use std::path::Path;
 use keswick_base::os::files;
 use keswick_base::text::quoting::{quote, shell_word};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
-use keswick_deployment::directory::DEFAULT_DIRECTORY;
-use keswick_deployment::directory::certificates::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, NEXT_AUTHORITY_FILE, names_of, read_authority,
-    read_certificates, verifies,
-};
-use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
-use keswick_deployment::directory::deployed::Deployed;
-use keswick_deployment::directory::layout::PlannedNode;
-use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_deployment::directory::running_cluster::{RunningCluster, Verification};
-use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
 use self::clocks::clock_warning;
 use self::renewal::Renewal;
-use super::args::RenewArgs;
-use crate::connect::credentials_without_prompt;
-use crate::failure::{Failure, refused};
-use crate::loaded_directory;
-use crate::terminal::output::{Output, print_labeled_error, print_note, print_warnings};
+use crate::DeploymentError;
+use crate::directory::DEFAULT_DIRECTORY;
+use crate::directory::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, NEXT_AUTHORITY_FILE, names_of, read_authority,
+    read_certificates, verifies,
+};
+use crate::directory::comparison::{Comparison, DifferenceKind};
+use crate::directory::deployed::Deployed;
+use crate::directory::layout::PlannedNode;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::refused;
+use crate::directory::running_cluster::{RunningCluster, UserCredentials, Verification};
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::notice::warn_all;
+use crate::unchecked::Notice;
 
-/// Runs `kes cert renew`.
-pub(crate) async fn run(args: &RenewArgs) -> Result<(), Failure> {
-    let path = &args.directory;
-    // A removed node may have joined again without an update of the directory. Correct the
-    // directory first, so that this node is renewed too.
-    loaded_directory::add_rejoined_to_lists(path).await;
+/// What the operator has specified about the renewal.
+pub struct Request<'a> {
+    /// Directory of `kes init`.
+    pub directory: &'a Path,
+    /// Names of the nodes to renew. If it is empty, all members are renewed.
+    pub nodes: &'a [String],
+    /// Names that renewed certificates get besides their former ones.
+    pub added_names: &'a [String],
+    /// The step to perform.
+    pub step: Step,
+    /// Whether [`Step::DropOld`] continues although a member is not reached, or not in the
+    /// directory.
+    pub force: bool,
+}
+
+/// The step that the flags select.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// The current authority signs new certificates.
+    Renew,
+    /// Creates the next authority, and adds it to `servers.crt`.
+    NewAuthority,
+    /// Makes the next authority the current one, and renews the certificates with it.
+    Switch,
+    /// Removes the outdated certificates from `servers.crt`.
+    DropOld,
+    /// Deletes the next authority.
+    Cancel,
+}
+
+/// Performs the step of `args`. Returns the instructions for the user.
+pub async fn run(
+    args: &Request<'_>,
+    user: UserCredentials,
+    notify: fn(Notice),
+) -> Result<String, DeploymentError> {
+    let path = args.directory;
     let all_configs = NodeConfig::read_all(path)?;
     // Don't verify the nodes' certificates: they may have expired, which this command repairs.
-    let cluster = RunningCluster::of_directory(
-        path,
-        &all_configs,
-        credentials_without_prompt,
-        Verification::Skipped,
-    )
-    .await;
+    let cluster =
+        RunningCluster::of_directory(path, &all_configs, user, Verification::Skipped).await;
     let comparison = Comparison::new(path, &all_configs, cluster);
 
-    let configs = select(args, all_configs, &comparison)?;
+    let configs = select(args, all_configs, &comparison, notify)?;
     refuse_if_outdated(args, &configs, &comparison)?;
-    warn_of_differences(args, &comparison);
-    print_warnings(clock_warning(&comparison));
+    warn_of_differences(args, &comparison, notify);
+    warn_all(notify, clock_warning(&comparison));
 
     let mut directory = Directory {
         path,
         authority: read_authority(&path.join(AUTHORITY_FILE))?,
         trusted: read_certificates(&path.join(SERVER_CERTIFICATES))?,
         nodes: Vec::new(),
-        added_names: &args.add_name,
+        added_names: args.added_names,
     };
-    if args.cancel {
-        return Output::detect().print(&directory.cancel_authority()?);
-    }
     // If all nodes have moved to the operator's own CA, clients need none of our authorities.
-    if args.drop_old && directory.uses_other_ca(&configs, &comparison) {
-        return Output::detect().print(&directory.drop_trusted(|der| has_keswick_issuer(der))?);
+    if args.step == Step::DropOld && directory.uses_other_ca(&configs, &comparison) {
+        return directory.drop_trusted(|der| has_keswick_issuer(der));
     }
 
-    for config in configs {
-        let mut node = directory.read_node(config)?;
-        node.presented = directory.check_running_node(&node, &comparison)?;
-        directory.nodes.push(node);
-    }
-
-    Output::detect().print(&run_step(args, &directory, &comparison)?)
-}
-
-/// The step that the flags select. They exclude each other.
-enum Step {
-    Renew,
-    NewAuthority,
-    Switch,
-    DropOld,
-}
-
-impl Step {
-    fn of(args: &RenewArgs) -> Self {
-        if args.new_authority {
-            Self::NewAuthority
-        } else if args.switch {
-            Self::Switch
-        } else if args.drop_old {
-            Self::DropOld
-        } else {
-            Self::Renew
+    // The cancelled authority has signed nothing, so the nodes do not matter.
+    if args.step != Step::Cancel {
+        for config in configs {
+            let mut node = directory.read_node(config)?;
+            node.presented = directory.check_running_node(&node, &comparison, notify)?;
+            directory.nodes.push(node);
         }
     }
+
+    run_step(args, &directory, &comparison, notify)
 }
 
 /// Performs the step that `args` selects. Returns the instructions for the user.
 fn run_step(
-    args: &RenewArgs,
+    args: &Request<'_>,
     directory: &Directory<'_>,
     comparison: &Comparison,
-) -> Result<String, Failure> {
+    notify: fn(Notice),
+) -> Result<String, DeploymentError> {
     // Whether a new authority was created, and waits for `--switch`.
     let has_next = files::exists(&directory.path.join(NEXT_AUTHORITY_FILE))?;
-    match (Step::of(args), &directory.authority) {
+    match (args.step, &directory.authority) {
+        (Step::Cancel, _) => directory.cancel_authority(),
         (Step::NewAuthority, _) => directory.introduce_authority(),
-        (Step::Switch, _) if has_next => directory.switch_authority(comparison),
+        (Step::Switch, _) if has_next => directory.switch_authority(comparison, notify),
         (Step::DropOld, _) if has_next => Err(refused(
             "the nodes do not use the new authority yet; use '--switch' first",
         )),
         (_, None) => introduce_first_authority(args, directory, has_next),
-        (Step::Renew, Some(authority)) => directory.renew(authority, Renewal::Routine),
-        (Step::Switch, Some(authority)) => resume_switch(directory, authority),
+        (Step::Renew, Some(authority)) => directory.renew(authority, Renewal::Routine, notify),
+        (Step::Switch, Some(authority)) => resume_switch(directory, authority, notify),
         (Step::DropOld, Some(authority)) => {
             check_next_authority_not_lost(directory, authority)?;
             directory.drop_old(authority, args.force)
@@ -139,10 +144,10 @@ fn run_step(
 /// Gives a directory without an authority its first one. Fails if the directory had an authority
 /// whose file was lost, or if a flag needs an authority.
 fn introduce_first_authority(
-    args: &RenewArgs,
+    args: &Request<'_>,
     directory: &Directory<'_>,
     has_next: bool,
-) -> Result<String, Failure> {
+) -> Result<String, DeploymentError> {
     let has_lost_authority =
         !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der));
     if has_lost_authority {
@@ -151,7 +156,7 @@ fn introduce_first_authority(
             directory.quoted_path(AUTHORITY_FILE)
         )));
     }
-    if args.switch || args.drop_old || !args.add_name.is_empty() {
+    if args.step != Step::Renew || !args.added_names.is_empty() {
         return Err(refused(
             "there is no authority yet; run the command without this flag first",
         ));
@@ -161,14 +166,18 @@ fn introduce_first_authority(
 
 /// Performs `--switch` when no next authority waits. An earlier `--switch` has made `authority` the
 /// current one, but may not have renewed all nodes.
-fn resume_switch(directory: &Directory<'_>, authority: &Authority) -> Result<String, Failure> {
+fn resume_switch(
+    directory: &Directory<'_>,
+    authority: &Authority,
+    notify: fn(Notice),
+) -> Result<String, DeploymentError> {
     check_next_authority_not_lost(directory, authority)?;
     if !directory.trusts_outdated(authority) {
         return Err(refused(
             "there is no new authority to switch to; begin with '--new-authority'",
         ));
     }
-    directory.renew(authority, Renewal::Switch)
+    directory.renew(authority, Renewal::Switch, notify)
 }
 
 /// Checks a directory that has no file of a next authority. If clients trust a newer authority than
@@ -176,7 +185,7 @@ fn resume_switch(directory: &Directory<'_>, authority: &Authority) -> Result<Str
 fn check_next_authority_not_lost(
     directory: &Directory<'_>,
     current: &Authority,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     if directory.has_successor(current) {
         return Err(refused(&format!(
             "{} is missing; put it back, or begin again with '--new-authority'",
@@ -190,18 +199,19 @@ fn check_next_authority_not_lost(
 /// nodes that are no longer members. A node that is still being installed (`is_new`) is not a
 /// member yet, but is included.
 fn select(
-    args: &RenewArgs,
+    args: &Request<'_>,
     mut configs: Vec<NodeConfig>,
     comparison: &Comparison,
-) -> Result<Vec<NodeConfig>, Failure> {
-    let path = &args.directory;
+    notify: fn(Notice),
+) -> Result<Vec<NodeConfig>, DeploymentError> {
+    let path = args.directory;
     if !args.nodes.is_empty() {
         let find = |name: &String| {
             NodeConfig::find(path, name)?.ok_or_else(|| {
                 refused(&format!("'{}' has no node {}", path.display(), quote(name)))
             })
         };
-        return BTreeSet::from_iter(&args.nodes)
+        return BTreeSet::from_iter(args.nodes)
             .into_iter()
             .map(find)
             .collect();
@@ -214,10 +224,9 @@ fn select(
             && !node.runs_from_this_directory()
             && !deployed.node(&name).is_new;
         if is_left_out {
-            print_labeled_error(
-                "WARNING:",
-                &format!("{name} is not a member, so it is renewed only if you name it"),
-            );
+            notify(Notice::Warning(format!(
+                "{name} is not a member, so it is renewed only if you name it"
+            )));
         }
         !is_left_out
     });
@@ -227,10 +236,10 @@ fn select(
 /// Fails if the directory is outdated in a way that the selected step would spread to nodes or
 /// clients.
 fn refuse_if_outdated(
-    args: &RenewArgs,
+    args: &Request<'_>,
     nodes: &[NodeConfig],
     comparison: &Comparison,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     // Whether the running node presents a name that its renewed certificate would lack.
     let loses_name = |node: &NodeConfig| {
         let names_in_directory = read_certificates(&node.directory.join(CERTIFICATE_FILE))
@@ -241,10 +250,10 @@ fn refuse_if_outdated(
         };
         names_of(&presented_chain[0])
             .iter()
-            .any(|name| !names_in_directory.contains(name) && !args.add_name.contains(name))
+            .any(|name| !names_in_directory.contains(name) && !args.added_names.contains(name))
     };
 
-    let is_unforced_drop = args.drop_old && !args.force;
+    let is_unforced_drop = args.step == Step::DropOld && !args.force;
     let are_members_unknown = comparison.cluster.is_err();
     let would_spread = |difference: DifferenceKind, affected_node: &str| match difference {
         // The cluster's authority was replaced, but not in this copy of the directory.
@@ -260,26 +269,27 @@ fn refuse_if_outdated(
         DifferenceKind::Admin => is_unforced_drop && are_members_unknown,
         _ => false,
     };
-    Ok(comparison.refuse(would_spread)?)
+    comparison.refuse(would_spread)
 }
 
 /// Warns of members that the renewal may miss.
-fn warn_of_differences(args: &RenewArgs, comparison: &Comparison) {
-    print_warnings(
+fn warn_of_differences(args: &Request<'_>, comparison: &Comparison, notify: fn(Notice)) {
+    warn_all(
+        notify,
         comparison.warnings(&[DifferenceKind::MissingMember, DifferenceKind::MarkedMember]),
     );
-    if args.drop_old {
-        print_warnings(comparison.warning_if_incomplete());
+    if args.step == Step::DropOld {
+        warn_all(notify, comparison.warning_if_incomplete());
     }
     if comparison.cluster.is_err() && args.nodes.is_empty() {
-        for name in NodeConfig::read_removed(&args.directory)
+        for name in NodeConfig::read_removed(args.directory)
             .iter()
             .map(NodeConfig::name)
         {
-            print_note(&format!(
+            notify(Notice::Note(format!(
                 "{name} is marked as removed; if it is a member again, run 'kes cluster add \
                  --files-only {name}', and repeat this command"
-            ));
+            )));
         }
     }
 }

@@ -5,31 +5,33 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use keswick_config as config;
-use keswick_deployment::directory::certificates::{read_certificates, verifies};
 
 use super::*;
-
-fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
-    init_with(directory, hosts, None)
-}
+use crate::directory::certificates::{read_certificates, verifies};
 
 fn init_with(
     directory: &Path,
     hosts: &[&str],
-    root_key: Option<PathBuf>,
+    from: Option<&Path>,
+    root_key: Option<&Path>,
 ) -> Result<String, String> {
-    let args = InitArgs {
+    let request = Request {
+        directory: directory.to_str().expect("UTF-8"),
+        layout: Layout {
+            nodes: None,
+            hosts: &hosts.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            port: None,
+        },
+        audit: None,
+        from,
         snapshot: None,
-        audit: false,
-        no_audit: false,
         root_key,
-        nodes: None,
-        from: None,
-        hosts: hosts.iter().map(ToString::to_string).collect(),
-        port: None,
-        rest: vec![directory.display().to_string()],
     };
-    initialize(&args).map_err(|failure| failure.to_string())
+    run(&request, drop).map_err(|error| error.to_string())
+}
+
+fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
+    init_with(directory, hosts, None, None)
 }
 
 #[test]
@@ -60,18 +62,7 @@ fn only_the_certificates_for_clients_are_public() {
     let directory = tempfile::tempdir().expect("a directory");
     let [first, restored] = ["first", "restored"].map(|name| directory.path().join(name));
     init(&first, &["keswick"]).expect("files");
-    let args = InitArgs {
-        snapshot: None,
-        audit: false,
-        no_audit: false,
-        root_key: None,
-        nodes: None,
-        from: Some(first.clone()),
-        hosts: Vec::new(),
-        port: None,
-        rest: vec![restored.display().to_string()],
-    };
-    initialize(&args).expect("files");
+    init_with(&restored, &[], Some(&first), None).expect("files");
 
     for root in [first, restored] {
         let modes = ["servers.crt", "authority.key", "admin.apikey", "."].map(|name| {
@@ -118,9 +109,10 @@ fn a_cluster_for_a_restore_gets_the_given_root_key() {
     let parent = tempfile::tempdir().expect("a directory");
     let [old, new] = ["old", "new"].map(|name| parent.path().join(name));
     init(&old, &[]).expect("files");
-    let error = init_with(&new, &[], Some(old.join("admin.apikey"))).expect_err("no root key");
+    let error =
+        init_with(&new, &[], None, Some(&old.join("admin.apikey"))).expect_err("no root key");
     assert!(error.contains("--root-key") && !new.exists(), "{error}");
-    init_with(&new, &["a,b,c"], Some(old.join("node1/root.key"))).expect("files");
+    init_with(&new, &["a,b,c"], None, Some(&old.join("node1/root.key"))).expect("files");
     let read = |path| fs::read(path).expect("a file");
     assert_eq!(
         read(old.join("node1/root.key")),
@@ -133,24 +125,8 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     let parent = tempfile::tempdir().expect("a directory");
     let path = |name: &str| parent.path().join(name);
     let read = |name: &str| fs::read_to_string(path(name)).expect("a file");
-    let restore = |name: &str, host: &str| {
-        let (hosts, rest) = (
-            vec![host.to_owned()],
-            vec![path(name).display().to_string()],
-        );
-        let args = InitArgs {
-            snapshot: None,
-            nodes: None,
-            hosts,
-            port: None,
-            from: Some(path("old")),
-            audit: false,
-            no_audit: false,
-            root_key: None,
-            rest,
-        };
-        initialize(&args).map_err(|failure| failure.to_string())
-    };
+    let restore =
+        |name: &str, host: &str| init_with(&path(name), &[host], Some(&path("old")), None);
 
     init(&path("old"), &["a,b,c"]).expect("files");
     // The restore must comment out `id` and `keys`, and must copy the file of the join secret. The

@@ -3,9 +3,10 @@
 use keswick_base::clock::Timestamp;
 use keswick_crypto::tls::authority::Authority;
 use keswick_crypto::tls::certificate::{CLOCK_SKEW_ALLOWANCE, validity};
-use keswick_deployment::directory::comparison::Comparison;
 
-use crate::failure::{Failure, refused};
+use crate::DeploymentError;
+use crate::directory::comparison::Comparison;
+use crate::directory::refused;
 
 /// Returns a warning if the clock of a node is far from the local one, which dates the
 /// certificates.
@@ -28,7 +29,7 @@ pub(super) fn clock_warning(comparison: &Comparison) -> Option<String> {
 pub(super) fn check_is_valid_for_nodes(
     next: &Authority,
     comparison: &Comparison,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     let start = validity(next.certificate()).map_or(i64::MIN, |period| *period.start());
     match node_clocks(comparison).find(|(_, time)| *time < start) {
         None => Ok(()),

@@ -9,13 +9,13 @@ use std::path::Path;
 use keswick_base::name::is_valid_name;
 use keswick_base::os::files;
 use keswick_base::text::quoting::quote;
-use keswick_deployment::directory::CONFIG_FILE;
-use keswick_deployment::directory::layout::{PORT_STEP, PlannedNode, check_host};
-use keswick_deployment::directory::node_config::NodeConfig;
 
-use super::COMMAND;
-use crate::failure::{Failure, refused};
-use crate::init::args::AddArgs;
+use super::{COMMAND, Request};
+use crate::DeploymentError;
+use crate::directory::CONFIG_FILE;
+use crate::directory::layout::{PORT_STEP, PlannedNode, check_host};
+use crate::directory::node_config::NodeConfig;
+use crate::directory::refused;
 
 /// Returns the host, port and folder of the node `name`.
 ///
@@ -23,12 +23,12 @@ use crate::init::args::AddArgs;
 /// kept. Otherwise, the first of the directory's `nodes` is the *model* for the placement.
 pub(super) fn plan(
     name: &str,
-    args: &AddArgs,
+    args: &Request<'_>,
     existing: Option<&NodeConfig>,
     nodes: &[NodeConfig],
-) -> Result<PlannedNode, Failure> {
+) -> Result<PlannedNode, DeploymentError> {
     let model = &nodes[0];
-    if let Some(site) = &args.site {
+    if let Some(site) = args.site {
         check_site(site, existing, model).map_err(usage)?;
     }
 
@@ -64,17 +64,17 @@ pub(super) fn plan(
     plan_local(name, args, &model_placement.host, model_home)
 }
 
-fn usage(message: String) -> Failure {
-    Failure::usage(COMMAND, message)
+fn usage(message: String) -> DeploymentError {
+    DeploymentError::usage(COMMAND, message)
 }
 
 /// Returns the `placement` of the existing node `name`. Fails if `--host` contradicts it.
 fn keep_placement(
     name: &str,
-    args: &AddArgs,
+    args: &Request<'_>,
     placement: PlannedNode,
-) -> Result<PlannedNode, Failure> {
-    if let Some(host) = &args.host
+) -> Result<PlannedNode, DeploymentError> {
+    if let Some(host) = args.host
         && !host.eq_ignore_ascii_case(&placement.host)
     {
         return Err(usage(format!(
@@ -88,10 +88,10 @@ fn keep_placement(
 /// Places a local node in a folder beside `model_home`, with ports of its own.
 fn plan_local(
     name: &str,
-    args: &AddArgs,
+    args: &Request<'_>,
     host: &str,
     model_home: &str,
-) -> Result<PlannedNode, Failure> {
+) -> Result<PlannedNode, DeploymentError> {
     if args.host.is_some() {
         return Err(usage(
             "the nodes of this directory run on one machine, so '--host' cannot be used; to move \
@@ -104,7 +104,7 @@ fn plan_local(
     Ok(PlannedNode {
         name: name.to_owned(),
         host: host.to_owned(),
-        port: next_port(&args.directory)?,
+        port: next_port(args.directory)?,
         home: Some(home.to_string_lossy().into_owned()),
     })
 }
@@ -112,11 +112,11 @@ fn plan_local(
 /// Places a service at `port` of the host in `--host`, which none of the `others` may use.
 fn plan_service(
     name: &str,
-    args: &AddArgs,
+    args: &Request<'_>,
     port: u16,
     others: &[PlannedNode],
-) -> Result<PlannedNode, Failure> {
-    let Some(host) = &args.host else {
+) -> Result<PlannedNode, DeploymentError> {
+    let Some(host) = args.host else {
         return Err(usage("no host specified; use '--host'".to_owned()));
     };
     if let Some(other) = others
@@ -133,7 +133,7 @@ fn plan_service(
 
     Ok(PlannedNode {
         name: name.to_owned(),
-        host: host.clone(),
+        host: host.to_owned(),
         port,
         home: None,
     })
@@ -141,7 +141,7 @@ fn plan_service(
 
 /// Returns the port for another local node. Looks at all folders, including those of removed
 /// members, because such a node may still run.
-fn next_port(directory: &Path) -> Result<u16, Failure> {
+fn next_port(directory: &Path) -> Result<u16, DeploymentError> {
     let entries = directory
         .read_dir()
         .map_err(files::failed("open", directory))?;

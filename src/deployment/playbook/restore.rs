@@ -11,17 +11,19 @@ use std::time::Instant;
 use keswick_backup_folder::digest::DigestReader;
 use keswick_backup_folder::names;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::directory::deployed::{Deployed, PlannedRestore};
-use keswick_deployment::directory::running_cluster::RunningCluster;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, RestoreSummary};
 
 use super::steps::Steps;
-use crate::failure::{Failure, OrFailure, refused};
-use crate::snapshot_files::restored::{report_other_snapshots, warn_of_missing_keys};
+use crate::DeploymentError;
+use crate::directory::deployed::{Deployed, PlannedRestore};
+use crate::directory::refused;
+use crate::directory::running_cluster::RunningCluster;
+use crate::restore::restored::{report_other_snapshots, warn_of_missing_keys};
+use crate::unchecked::Notice;
 
 const HAS_CHANGED: &str = "the file has changed since 'kes init' checked it";
 
-fn read_planned_restore(directory: &Path) -> Result<PlannedRestore, Failure> {
+fn read_planned_restore(directory: &Path) -> Result<PlannedRestore, DeploymentError> {
     Deployed::read(directory)?.restore.ok_or_else(|| {
         refused(
             "the directory names no snapshot; write a new one with 'kes init --from KEPT \
@@ -31,7 +33,7 @@ fn read_planned_restore(directory: &Path) -> Result<PlannedRestore, Failure> {
 }
 
 /// Checks the snapshot before any host is changed. Returns what to show after the restore.
-pub(super) fn describe(directory: &Path) -> Result<String, Failure> {
+pub fn describe(directory: &Path) -> Result<String, DeploymentError> {
     let planned = read_planned_restore(directory)?;
     let file = planned.file.display();
     // Skip this check if an earlier run has begun the restore, which may be complete already. If
@@ -47,9 +49,9 @@ pub(super) fn describe(directory: &Path) -> Result<String, Failure> {
     ))
 }
 
-/// Restores the snapshot, unless an earlier run has, and saves the cluster's ID in the directory.
-/// Returns a description of the changes, for the output of the playbook.
-pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
+/// Restores the snapshot, unless an earlier run has. Returns a line about the restore, or an empty
+/// string if none was needed. The caller must then run [`Steps::complete`].
+pub async fn run(steps: &Steps<'_>, notify: fn(Notice)) -> Result<String, DeploymentError> {
     let directory = steps.nodes.directory;
     let planned = read_planned_restore(directory)?;
 
@@ -68,9 +70,9 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
         // comes from an earlier run, and only the last step is left.
         let was_restored_earlier = planned.is_begun && status.cluster_id == planned.cluster_id;
         if was_restored_earlier {
-            return steps.complete().await;
+            return Ok(String::new());
         }
-        return Err(Failure::Refused(
+        return Err(DeploymentError::Refused(
             "the hosts run a cluster that has data, so nothing was restored. If you have restored \
              it yourself, run deploy.yml. Otherwise see 'Your setup differs' in operate/restore.md"
                 .to_owned(),
@@ -91,19 +93,19 @@ pub(super) async fn run(steps: &Steps<'_>) -> Result<String, Failure> {
     let summary = upload(&client, &planned).await?;
     Deployed::edit(directory, |deployed| deployed.awaits_restore = false)?;
 
-    report_other_snapshots(&client, &planned.file, None, start).await;
-    warn_of_missing_keys(&client, &summary).await;
+    report_other_snapshots(&client, &planned.file, None, start, notify).await;
+    warn_of_missing_keys(&client, &summary, notify).await;
     Ok(format!(
-        "restored {} keys, {} policies and {} identities\n{}",
-        summary.keys,
-        summary.policies,
-        summary.identities,
-        steps.complete().await?
+        "restored {} keys, {} policies and {} identities\n",
+        summary.keys, summary.policies, summary.identities
     ))
 }
 
 /// Restores the `planned` file. Stops before the cluster changes if the file has another digest.
-async fn upload(client: &Client, planned: &PlannedRestore) -> Result<RestoreSummary, Failure> {
+async fn upload(
+    client: &Client,
+    planned: &PlannedRestore,
+) -> Result<RestoreSummary, DeploymentError> {
     let mut file = DigestReader::open(&planned.file)?;
     let next_part = async || {
         let part = file.next_part().and_then(|part| {
@@ -119,5 +121,5 @@ async fn upload(client: &Client, planned: &PlannedRestore) -> Result<RestoreSumm
     client
         .restore_snapshot_from(next_part)
         .await
-        .or_failure("failed to restore the snapshot: ")
+        .map_err(DeploymentError::server("failed to restore the snapshot: "))
 }

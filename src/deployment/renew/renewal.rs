@@ -1,4 +1,4 @@
-//! Gives the nodes new certificates, and prints how to install them.
+//! Gives the nodes new certificates, and says how to install them.
 //!
 //! The *authority* is the CA of the directory of `kes init`, and signs the certificates. The *next*
 //! authority waits to replace it. A former authority is *outdated* while it is still in
@@ -9,18 +9,20 @@ use std::slice;
 use keswick_base::os::files;
 use keswick_base::text::quoting::shell_word;
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
-use keswick_deployment::directory::certificates::{
-    CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, is_signed_by,
-};
-use keswick_deployment::directory::deployed::Deployed;
-use keswick_deployment::directory::inventory::deploy_command;
-use keswick_deployment::directory::key_pairs::{self, FORMER_PAIRS};
-use keswick_deployment::directory::layout::PlannedNode;
-use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
 use super::{Directory, Node};
-use crate::failure::{Failure, refused};
-use crate::terminal::output::{Output, with_warnings};
+use crate::DeploymentError;
+use crate::directory::certificates::{
+    CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, is_signed_by,
+};
+use crate::directory::deployed::Deployed;
+use crate::directory::inventory::deploy_command;
+use crate::directory::key_pairs::{self, FORMER_PAIRS};
+use crate::directory::layout::PlannedNode;
+use crate::directory::refused;
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::notice::with_warnings;
+use crate::unchecked::Notice;
 
 /// Why the certificates of the nodes are renewed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,9 +34,14 @@ pub(super) enum Renewal {
 }
 
 impl Directory<'_> {
-    /// Renews the certificates of the nodes with `authority`, and prints a line for each node.
+    /// Renews the certificates of the nodes with `authority`, and reports a change for each node.
     /// Returns the instructions for the user.
-    pub(super) fn renew(&self, authority: &Authority, renewal: Renewal) -> Result<String, Failure> {
+    pub(super) fn renew(
+        &self,
+        authority: &Authority,
+        renewal: Renewal,
+        notify: fn(Notice),
+    ) -> Result<String, DeploymentError> {
         self.check_trusted(authority)?;
         // A routine renewal must not move a node to this authority: clients may not trust it yet.
         if renewal == Renewal::Routine
@@ -60,7 +67,7 @@ impl Directory<'_> {
                     node.planned.name
                 )
             } else {
-                with_warnings(|warnings| {
+                with_warnings(notify, |warnings| {
                     key_pairs::renew(
                         self.path,
                         &node.config,
@@ -74,7 +81,7 @@ impl Directory<'_> {
                 Some(steps) => format!("{result}. {steps}"),
                 None => format!("{result}\n"),
             };
-            Output::detect().print(&message)?;
+            notify(Notice::Change(message));
         }
 
         self.instructions_after_renewal(authority)
@@ -102,7 +109,7 @@ impl Directory<'_> {
     }
 
     /// Returns how to install the renewed certificates, and which step comes next.
-    fn instructions_after_renewal(&self, authority: &Authority) -> Result<String, Failure> {
+    fn instructions_after_renewal(&self, authority: &Authority) -> Result<String, DeploymentError> {
         let next_step = if files::exists(&self.path.join(NEXT_AUTHORITY_FILE))? {
             // A next authority waits for `--switch`, so its predecessor has signed the new
             // certificates.

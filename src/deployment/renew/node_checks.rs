@@ -5,17 +5,18 @@
 //! *dropped* once it was removed from `servers.crt`, the certificates that clients trust.
 
 use keswick_crypto::tls::authority::has_keswick_issuer;
-use keswick_deployment::directory::certificates::{
-    CERTIFICATE_FILE, Certificate, is_signed_by, read_certificates, subject,
-};
-use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
-use keswick_deployment::directory::key_pairs;
-use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
 use super::{Directory, Node};
-use crate::failure::{Failure, refused};
-use crate::terminal::output::print_labeled_error;
+use crate::DeploymentError;
+use crate::directory::certificates::{
+    CERTIFICATE_FILE, Certificate, is_signed_by, read_certificates, subject,
+};
+use crate::directory::comparison::{Comparison, DifferenceKind};
+use crate::directory::key_pairs;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::refused;
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::unchecked::Notice;
 
 impl Directory<'_> {
     /// Returns whether all `nodes` present a certificate of a trusted CA of the operator.
@@ -38,7 +39,7 @@ impl Directory<'_> {
     /// Reads the certificates of a node from the directory. Fails if this command can't renew them:
     /// if the node reads other files, clients don't trust them, or the operator's own CA has issued
     /// them.
-    pub(super) fn read_node(&self, config: NodeConfig) -> Result<Node, Failure> {
+    pub(super) fn read_node(&self, config: NodeConfig) -> Result<Node, DeploymentError> {
         let planned = config.node()?;
         let file = config.directory.join(CERTIFICATE_FILE);
         let name = &planned.name;
@@ -96,7 +97,8 @@ impl Directory<'_> {
         &self,
         node: &Node,
         comparison: &Comparison,
-    ) -> Result<Option<Certificate>, Failure> {
+        notify: fn(Notice),
+    ) -> Result<Option<Certificate>, DeploymentError> {
         let name = &node.planned.name;
         let url = node.planned.url();
 
@@ -105,11 +107,10 @@ impl Directory<'_> {
             Some(Ok(chain)) => chain[0].clone(),
             Some(Err(error)) => {
                 if !node.reads_files_in_place {
-                    let warning = format!(
+                    notify(Notice::Warning(format!(
                         "it is unknown which certificate {name} uses ({url}: {error}); do not \
                          install new files over those of your own CA"
-                    );
-                    print_labeled_error("WARNING:", &warning);
+                    )));
                 }
                 return Ok(None);
             }

@@ -8,9 +8,10 @@ use keswick_backup_folder::index::{Index, certificate_digests};
 use keswick_base::os::atomic_file::parent_of;
 use keswick_base::os::files::FileError;
 use keswick_cluster::setting_digest;
-use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 use keswick_node::KeptConfig;
+
+use crate::directory::node_config::NodeConfig;
+use crate::environment_file::SERVER_CERTIFICATES;
 
 /// Names what differs between the `kept` directory with its `configs` and the index beside
 /// `snapshot`. Returns `None` if no difference is known. Must be called on a runtime.
@@ -53,7 +54,7 @@ pub(crate) fn differences(
 }
 
 /// Returns the `cluster.id` of these nodes, or `None` if they have none or disagree.
-pub(crate) fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
+pub fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
     let mut ids = configs
         .iter()
         .filter_map(|config| Some(config.get("cluster.id")?.to_ascii_lowercase()))

@@ -22,30 +22,29 @@ use std::{fs, thread};
 use keswick_base::os::files;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
-use keswick_deployment::api_key_file::read_api_key;
-use keswick_deployment::directory::POSTPONED_MARKER;
-use keswick_deployment::directory::certificates::{
+
+use super::snapshot::ChosenSnapshot;
+use super::{COMMAND, Request, admin_environment, directories, make_certificates_public};
+use crate::DeploymentError;
+use crate::api_key_file::read_api_key;
+use crate::directory::POSTPONED_MARKER;
+use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
     encode_certificates, is_signed_by, new_key_pair, read_certificates, trusted_authority,
     verifies,
 };
-use keswick_deployment::directory::deployed::{Deployed, PlannedRestore};
-use keswick_deployment::directory::inventory::{self, INVENTORY_FILE};
-use keswick_deployment::directory::layout::{self, PlannedNode};
-use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_deployment::directory::{
-    ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, SERVICE_HOME, root_key_archive,
+use crate::directory::deployed::{Deployed, PlannedRestore};
+use crate::directory::inventory::{self, INVENTORY_FILE};
+use crate::directory::layout::{self, PlannedNode};
+use crate::directory::node_config::NodeConfig;
+use crate::directory::refused;
+use crate::directory::{
+    ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, ROOT_KEY_FILE, SERVICE_HOME, root_key_archive,
 };
-use keswick_deployment::environment_file::SERVER_CERTIFICATES;
-
-use super::args::InitArgs;
-use super::snapshot::ChosenSnapshot;
-use super::{ROOT_KEY_FILE, admin_environment, directories, make_certificates_public};
-use crate::failure::IdentityError;
-use crate::failure::{Failure, refused};
-use crate::runtime::block_on_without_ctrl_c_handler;
-use crate::snapshot_files::{root_keys, settings};
-use crate::terminal::output::{print_labeled_error, print_warnings, with_warnings};
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::notice::{warn_all, with_warnings};
+use crate::restore::{root_keys, settings};
+use crate::unchecked::Notice;
 
 /// The cluster that was prepared.
 pub(super) struct Prepared {
@@ -59,18 +58,19 @@ pub(super) struct Prepared {
 /// Writes the new `directory`, which is absolute, from `kept_directory`. `root_key` replaces the
 /// kept root key file.
 pub(super) fn prepare(
-    args: &InitArgs,
+    args: &Request<'_>,
     kept_directory: &Path,
     directory: &str,
     root_key: Option<&SecretString>,
-) -> Result<Prepared, Failure> {
+    notify: fn(Notice),
+) -> Result<Prepared, DeploymentError> {
     let configs = NodeConfig::read_all(kept_directory)?;
     let former_nodes: Vec<_> = configs
         .iter()
         .map(NodeConfig::node)
         .collect::<Result<_, _>>()?;
-    let nodes = layout::plan_like(&args.layout(), directory, &former_nodes)
-        .map_err(|message| Failure::usage("kes init", message))?;
+    let nodes = layout::plan_like(&args.layout, directory, &former_nodes)
+        .map_err(|message| DeploymentError::usage(COMMAND, message))?;
 
     // Whether the name or the address of any node has changed.
     let has_moved = !nodes
@@ -83,9 +83,10 @@ pub(super) fn prepare(
         lost_hosts: lost_hosts(&former_nodes, &nodes),
         authority: trusted_authority(kept_directory)?,
         trusted: read_certificates(&kept_directory.join(SERVER_CERTIFICATES))?,
-        snapshot: chosen_snapshot(args, &configs)?,
+        snapshot: chosen_snapshot(args, &configs, notify)?,
         files: BTreeMap::new(),
         warnings: Vec::new(),
+        notify,
     };
 
     let member_names = retained_member_names(&nodes, &configs, has_moved);
@@ -98,10 +99,10 @@ pub(super) fn prepare(
         new_directory.add_root_key(&mut config, node, root_key)?;
         new_directory.add_key_pair(&mut config, former, node)?;
         move_data(&mut config, former, node)?;
-        if args.audit {
-            ensure_audit_file(&mut config, node)?;
-        } else if args.no_audit {
-            config.comment_out("audit", "# ")?;
+        match args.audit {
+            Some(true) => ensure_audit_file(&mut config, node)?,
+            Some(false) => config.comment_out("audit", "# ")?,
+            None => {}
         }
         new_directory.add_named_files(&mut config, former, node)?;
 
@@ -194,7 +195,7 @@ fn model_index(node: &PlannedNode, index: usize, former_nodes: &[PlannedNode]) -
 }
 
 /// Replaces the section `audit` with one that names a log file, unless it names one already.
-fn ensure_audit_file(config: &mut NodeConfig, node: &PlannedNode) -> Result<(), Failure> {
+fn ensure_audit_file(config: &mut NodeConfig, node: &PlannedNode) -> Result<(), DeploymentError> {
     if config.get("audit.file.path").is_none() {
         config.comment_out("audit", "# ")?;
         config.text =
@@ -204,7 +205,7 @@ fn ensure_audit_file(config: &mut NodeConfig, node: &PlannedNode) -> Result<(), 
 }
 
 /// Comments out the settings that conflict with the empty cluster which a restore needs.
-fn allow_empty_start(config: &mut NodeConfig) -> Result<(), Failure> {
+fn allow_empty_start(config: &mut NodeConfig) -> Result<(), DeploymentError> {
     // A node with a `cluster.id` refuses to start empty.
     config.comment_out("cluster.id", "# ")?;
     // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
@@ -217,13 +218,13 @@ fn allow_empty_start(config: &mut NodeConfig) -> Result<(), Failure> {
 }
 
 fn chosen_snapshot(
-    args: &InitArgs,
+    args: &Request<'_>,
     configs: &[NodeConfig],
-) -> Result<Option<ChosenSnapshot>, Failure> {
+    notify: fn(Notice),
+) -> Result<Option<ChosenSnapshot>, DeploymentError> {
     let kept_id = settings::cluster_id_of(configs);
     args.snapshot
-        .as_deref()
-        .map(|path| ChosenSnapshot::new(path, kept_id.as_deref()))
+        .map(|path| ChosenSnapshot::new(path, kept_id.as_deref(), notify))
         .transpose()
 }
 
@@ -233,12 +234,12 @@ pub(super) fn await_restore(
     root: &Path,
     nodes: &[PlannedNode],
     planned: Option<PlannedRestore>,
-) -> Result<(), Failure> {
-    Ok(Deployed::edit(root, |deployed| {
+) -> Result<(), DeploymentError> {
+    Deployed::edit(root, |deployed| {
         // The flag is for the Ansible playbooks, which deploy only services.
         deployed.awaits_restore = nodes[0].home.is_none();
         deployed.restore = planned;
-    })?)
+    })
 }
 
 /// Returns the path at which `node` finds the `file` of its directory.
@@ -252,7 +253,7 @@ fn move_data(
     config: &mut NodeConfig,
     former: &PlannedNode,
     node: &PlannedNode,
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     for (setting, local_name, service_path) in [
         ("cluster.path", "data", "/var/lib/kes/data"),
         (
@@ -283,7 +284,7 @@ fn move_addresses(
     config: &mut NodeConfig,
     node: &PlannedNode,
     members: &[PlannedNode],
-) -> Result<(), Failure> {
+) -> Result<(), DeploymentError> {
     config.set_addresses(node)?;
     for member in members {
         // A node listens for other nodes one port above that for clients.
@@ -292,7 +293,7 @@ fn move_addresses(
             &member.address(member.port + 1),
         )?;
     }
-    Ok(config.comment_out("cluster.routes", "# ")?)
+    config.comment_out("cluster.routes", "# ")
 }
 
 /// The content of the new directory, before it is written.
@@ -307,7 +308,9 @@ struct NewDirectory<'a> {
     snapshot: Option<ChosenSnapshot>,
     /// Contents by their path in the directory.
     files: BTreeMap<PathBuf, SecretBytes>,
+    /// Warnings that apply only once the directory is written.
     warnings: Vec<String>,
+    notify: fn(Notice),
 }
 
 impl NewDirectory<'_> {
@@ -326,7 +329,7 @@ impl NewDirectory<'_> {
         config: &mut NodeConfig,
         node: &PlannedNode,
         given_key: Option<&SecretString>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), DeploymentError> {
         let key_file = match given_key {
             Some(given_key) => Some((ROOT_KEY_FILE.to_owned(), given_key.clone())),
             None => root_keys::of_node(config)?,
@@ -347,7 +350,7 @@ impl NewDirectory<'_> {
         };
         self.add_text(node, &file, content.expose());
         config.set("cluster.root_key.file", &installed_path(node, &file))?;
-        Ok(config.comment_out("cluster.root_key.value", "# ")?)
+        config.comment_out("cluster.root_key.value", "# ")
     }
 
     /// Gives `node` a certificate that the clients trust, if that is possible. It keeps the names
@@ -357,7 +360,7 @@ impl NewDirectory<'_> {
         config: &mut NodeConfig,
         former: &PlannedNode,
         node: &PlannedNode,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), DeploymentError> {
         let PlannedNode { name, host, .. } = node;
         if config.get("tls.cert") != Some(installed_path(former, CERTIFICATE_FILE)) {
             self.warnings.push(format!(
@@ -382,7 +385,7 @@ impl NewDirectory<'_> {
         self.add_text(node, KEY_FILE, key.expose());
         self.add_text(node, CERTIFICATE_FILE, &encode_certificates(&chain));
         config.set("tls.key", &installed_path(node, KEY_FILE))?;
-        Ok(config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))?)
+        config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))
     }
 
     /// Returns the private key and the certificate chain for `node`. The former certificate is in
@@ -397,7 +400,7 @@ impl NewDirectory<'_> {
         &mut self,
         config: &NodeConfig,
         node: &PlannedNode,
-    ) -> Result<(SecretString, Vec<Certificate>), Failure> {
+    ) -> Result<(SecretString, Vec<Certificate>), DeploymentError> {
         let PlannedNode { name, host, .. } = node;
         let former_chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
         let former_certificate = &former_chain[0];
@@ -428,11 +431,12 @@ impl NewDirectory<'_> {
             }
         }
 
-        let former_names = ServerNames::of(former_certificate).map_err(IdentityError::from)?;
+        let former_names = ServerNames::of(former_certificate)?;
         let hosts = self.lost_hosts.iter().chain([host]);
         let names = hosts.fold(former_names, |names, host| names.with(host));
-        let key_pair = with_warnings(|warnings| new_key_pair(signer, &names, warnings))?;
-        Ok(key_pair)
+        with_warnings(self.notify, |warnings| {
+            new_key_pair(signer, &names, warnings)
+        })
     }
 
     /// Copies the other kept files that `config` names, such as join secrets, and adjusts their
@@ -442,7 +446,7 @@ impl NewDirectory<'_> {
         config: &mut NodeConfig,
         former: &PlannedNode,
         node: &PlannedNode,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), DeploymentError> {
         let home = Path::new(former.home.as_deref().unwrap_or(SERVICE_HOME));
         // Nodes on one machine may share files beside their directories.
         let shared_folder = if former.home.is_some() {
@@ -498,16 +502,14 @@ impl NewDirectory<'_> {
     }
 
     /// Warns if the backup folder records other settings than the kept `configs` have.
-    fn warn_of_outdated_settings(&mut self, configs: &[NodeConfig]) -> Result<(), Failure> {
+    fn warn_of_outdated_settings(&mut self, configs: &[NodeConfig]) -> Result<(), DeploymentError> {
         let Some(snapshot) = &self.snapshot else {
             return Ok(());
         };
-        let compare = async {
-            Ok(with_warnings(|warnings| {
-                settings::differences(&snapshot.path, self.kept, configs, warnings)
-            })?)
-        };
-        if let Some(difference) = block_on_without_ctrl_c_handler(compare)? {
+        let difference = with_warnings(self.notify, |warnings| {
+            settings::differences(&snapshot.path, self.kept, configs, warnings)
+        })?;
+        if let Some(difference) = difference {
             self.warnings.push(format!(
                 "{difference}. Use a later copy, or correct the new directory"
             ));
@@ -547,7 +549,11 @@ impl NewDirectory<'_> {
 
     /// Copies the keys of the admin and of the authorities, and adds `admin.env` and `servers.crt`.
     /// Warns if the admin's key doesn't match `config`.
-    fn add_admin_files(&mut self, config: &NodeConfig, environment: String) -> Result<(), Failure> {
+    fn add_admin_files(
+        &mut self,
+        config: &NodeConfig,
+        environment: String,
+    ) -> Result<(), DeploymentError> {
         for file in [ADMIN_KEY_FILE, AUTHORITY_FILE, NEXT_AUTHORITY_FILE] {
             if files::exists(&self.kept.join(file))? {
                 self.files
@@ -574,9 +580,9 @@ impl NewDirectory<'_> {
     }
 
     /// Writes the directory. Returns the path of the snapshot that it has recorded, if any.
-    fn write(&self, root: &Path, nodes: &[PlannedNode]) -> Result<Option<PathBuf>, Failure> {
+    fn write(self, root: &Path, nodes: &[PlannedNode]) -> Result<Option<PathBuf>, DeploymentError> {
         let restore = match &self.snapshot {
-            Some(snapshot) => snapshot.plan()?,
+            Some(snapshot) => snapshot.plan(self.notify)?,
             None => None,
         };
         let snapshot_path = restore.as_ref().map(|restore| restore.file.clone());
@@ -605,11 +611,8 @@ impl NewDirectory<'_> {
             root_key_archive::add(root, &file)?;
         }
         await_restore(root, nodes, restore)?;
-        print_warnings(inventory::update(root, None));
-
-        for warning in &self.warnings {
-            print_labeled_error("WARNING:", warning);
-        }
+        warn_all(self.notify, inventory::update(root, None));
+        warn_all(self.notify, self.warnings);
         Ok(snapshot_path)
     }
 }

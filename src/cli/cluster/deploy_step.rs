@@ -1,11 +1,4 @@
 //! `kes cluster deploy-step`: makes the decisions of the playbooks in `scripts/ansible`.
-//!
-//! A playbook reports the files of all hosts, and gets a [`plan`]. It then copies files and starts
-//! services, one host at a time, and [`steps`] checks each result.
-
-pub(crate) mod args;
-mod restore;
-mod steps;
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -15,20 +8,22 @@ use keswick_base::os::files;
 use keswick_base::text::user_input;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::playbook::nodes::Nodes;
-use keswick_deployment::playbook::plan;
+use keswick_deployment::playbook::steps::Steps;
+use keswick_deployment::playbook::{plan, restore};
 use zeroize::Zeroizing;
 
-use self::args::{DeployStepArgs, Step};
-use self::steps::Steps;
+use super::args::{DeployStepArgs, Step};
 use crate::connect::credentials_without_prompt;
 use crate::failure::Failure;
 use crate::terminal::output::Output;
+use crate::unchecked::print_notice;
+use crate::wait::WAIT_DISPLAY;
 
 /// Maximum size of a playbook's request for a plan.
 const REQUEST_BYTES_MAX: u64 = 256 << 20;
 
 /// Runs `kes cluster deploy-step`.
-pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
     let dead = user_input::split_list(args.dead.as_deref().unwrap_or_default())
         .map(str::to_owned)
         .collect::<Vec<_>>();
@@ -41,6 +36,7 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
     let steps = Steps {
         nodes: &nodes,
         timeout: Duration::from_secs(args.timeout),
+        display: WAIT_DISPLAY,
         may_interrupt: args.serving == "restart",
     };
 
@@ -60,14 +56,17 @@ pub(crate) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
     match args.step {
         Step::Plan => output.print_json(&plan::run(&nodes, &read_request()?).await?, false),
         Step::Reload => output.print(steps.reload(node?).await?),
-        Step::CheckOthers => steps.check_others(node?).await,
+        Step::CheckOthers => Ok(steps.check_others(node?).await?),
         Step::CheckRestart => output.print(steps.check_restart(node?).await?),
-        Step::AwaitStart => steps.await_start(node?).await,
-        Step::AwaitRestart => steps.await_restart(node?).await,
+        Step::AwaitStart => Ok(steps.await_start(node?).await?),
+        Step::AwaitRestart => Ok(steps.await_restart(node?).await?),
         Step::Complete => output.print(&steps.complete().await?),
         Step::Rotate => output.print(&steps.rotate().await?),
         Step::DescribeRestore => output.print(&restore::describe(&args.directory)?),
-        Step::Restore => output.print(&Box::pin(restore::run(&steps)).await?),
+        Step::Restore => {
+            let restored = Box::pin(restore::run(&steps, print_notice)).await?;
+            output.print(&(restored + &steps.complete().await?))
+        }
     }
 }
 

@@ -11,18 +11,18 @@
 use std::time::Duration;
 
 use keswick_base::absence::AbsenceCause;
-use keswick_client::{Client, ClientError};
-use keswick_deployment::directory::deployed::Deployed;
-use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_deployment::directory::running_cluster::RunningCluster;
-use keswick_deployment::playbook::nodes::Nodes;
-use keswick_deployment::playbook::restart::{Candidate, Restart, unhealthy_members};
-use keswick_deployment::playbook::root_keys::unfinished_erasure;
+use keswick_client::wait::{NotYet, wait_until};
+use keswick_client::{Client, ClientError, Progress};
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, JoinRequest, MemberStatus};
 use keswick_wire::reload::ReloadResult;
 
-use crate::failure::{Failure, OrFailure};
-use crate::wait::{NotYet, wait_until};
+use super::nodes::Nodes;
+use super::restart::{Candidate, Restart, unhealthy_members};
+use super::root_keys::unfinished_erasure;
+use crate::DeploymentError;
+use crate::directory::deployed::Deployed;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::running_cluster::RunningCluster;
 
 /// Output that lets the playbook continue as usual.
 const PROCEED: &str = "";
@@ -39,24 +39,27 @@ const RESTART_UNNEEDED: &str = "unneeded";
 const RESTART_AS_REPAIR: &str = "repair";
 
 /// Performs the steps for the nodes of a directory.
-pub(super) struct Steps<'a> {
-    pub(super) nodes: &'a Nodes<'a>,
+pub struct Steps<'a> {
+    /// The nodes of the directory.
+    pub nodes: &'a Nodes<'a>,
     /// Time limit of each wait.
-    pub(super) timeout: Duration,
+    pub timeout: Duration,
+    /// Shows each wait to the user.
+    pub display: Progress,
     /// Whether the operator allows a restart that may interrupt clients, because the node serves
     /// requests while other nodes don't. The playbook variable `kes_restart_serving` sets this.
-    pub(super) may_interrupt: bool,
+    pub may_interrupt: bool,
 }
 
 impl Steps<'_> {
-    async fn await_quorum(&self) -> Result<RunningCluster, Failure> {
+    async fn await_quorum(&self) -> Result<RunningCluster, DeploymentError> {
         self.await_cluster(|status| (!status.has_quorum()).then(|| "there is no quorum".to_owned()))
             .await
     }
 
     /// Founds the empty cluster that a restore needs. Nodes that find the lost cluster's snapshots
     /// don't do that by themselves.
-    async fn bootstrap_for_restore(&self) -> Result<(), Failure> {
+    async fn bootstrap_for_restore(&self) -> Result<(), DeploymentError> {
         let Some(node) = self.nodes.live_configs().next() else {
             return Ok(());
         };
@@ -75,7 +78,7 @@ impl Steps<'_> {
     pub(super) async fn await_cluster(
         &self,
         reason_to_wait: impl Fn(&ClusterStatus) -> Option<String>,
-    ) -> Result<RunningCluster, Failure> {
+    ) -> Result<RunningCluster, DeploymentError> {
         let check = async || {
             let cluster = self
                 .nodes
@@ -87,7 +90,13 @@ impl Steps<'_> {
                 None => Ok(cluster),
             }
         };
-        Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await
+        Ok(Box::pin(wait_until(
+            "Waiting for the cluster",
+            self.timeout,
+            self.display,
+            check,
+        ))
+        .await?)
     }
 
     /// Repeats `request` at `node` until it succeeds. The node may still be loading a new admin or
@@ -96,7 +105,7 @@ impl Steps<'_> {
         &self,
         node: &NodeConfig,
         request: impl AsyncFn(&Client) -> Result<T, NotYet>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, DeploymentError> {
         // There is one client for each of the admin credentials, because the node may accept either
         // the former or the new ones.
         let clients = self.nodes.clients_of(node);
@@ -111,12 +120,18 @@ impl Steps<'_> {
             }
             Err(problem)
         };
-        wait_until(&format!("Waiting for {}", node.name()), self.timeout, check).await
+        Ok(wait_until(
+            &format!("Waiting for {}", node.name()),
+            self.timeout,
+            self.display,
+            check,
+        )
+        .await?)
     }
 
     /// Makes `node` reload its files. Returns [`PROCEED`] after recording that the node uses them,
     /// or [`RESTART_NEEDED`]. Fails if the node rejects the files.
-    pub(super) async fn reload(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
+    pub async fn reload(&self, node: &NodeConfig) -> Result<&'static str, DeploymentError> {
         // The client has only this node as its endpoint, so there is exactly one result.
         let reload = async |client: &Client| Ok(client.reload_all().await.remove(0)?);
         let report = match self.await_node(node, reload).await {
@@ -126,7 +141,7 @@ impl Steps<'_> {
             // consent.
             Err(_) if self.may_interrupt => return Ok(RESTART_NEEDED),
             Err(error) => {
-                return Err(Failure::Refused(format!(
+                return Err(DeploymentError::Refused(format!(
                     "{error}. If only its restart helps, add '-e kes_restart_serving=true'"
                 )));
             }
@@ -143,7 +158,7 @@ impl Steps<'_> {
             // The node can't finish its start, for example because it can't open its root key. It
             // serves nothing, so a restart is harmless, and makes it read the new files.
             _ if is_still_starting => Ok(RESTART_NEEDED),
-            _ => Err(Failure::Refused(format!(
+            _ => Err(DeploymentError::Refused(format!(
                 "{} rejects its files: {}",
                 node.name(),
                 report.message
@@ -152,7 +167,7 @@ impl Steps<'_> {
     }
 
     /// Waits until all members other than `node` can serve requests.
-    pub(super) async fn check_others(&self, node: &NodeConfig) -> Result<(), Failure> {
+    pub async fn check_others(&self, node: &NodeConfig) -> Result<(), DeploymentError> {
         self.await_cluster(|status| unhealthy_members(status, &[node.name()]))
             .await
             .map(drop)
@@ -160,7 +175,7 @@ impl Steps<'_> {
 
     /// Waits until `node` may be restarted. Returns [`PROCEED`] for a rolling restart, or else
     /// [`RESTART_AS_REPAIR`] or [`RESTART_UNNEEDED`].
-    pub(super) async fn check_restart(&self, node: &NodeConfig) -> Result<&'static str, Failure> {
+    pub async fn check_restart(&self, node: &NodeConfig) -> Result<&'static str, DeploymentError> {
         let check = async || {
             let status = self.nodes.cluster().await.map(|cluster| cluster.status);
             let candidate = Candidate {
@@ -182,7 +197,13 @@ impl Steps<'_> {
             return Ok(RESTART_UNNEEDED);
         }
 
-        let restart = Box::pin(wait_until("Waiting for the cluster", self.timeout, check)).await?;
+        let restart = Box::pin(wait_until(
+            "Waiting for the cluster",
+            self.timeout,
+            self.display,
+            check,
+        ))
+        .await?;
         Ok(match restart {
             Restart::Rolling => PROCEED,
             Restart::Repair => RESTART_AS_REPAIR,
@@ -191,19 +212,19 @@ impl Steps<'_> {
 
     /// Waits until `node` responds, even with an error, and records that it uses its new files.
     /// Doesn't wait for readiness, for which the node may need the other nodes.
-    pub(super) async fn await_start(&self, node: &NodeConfig) -> Result<(), Failure> {
+    pub async fn await_start(&self, node: &NodeConfig) -> Result<(), DeploymentError> {
         let check_responds = async |client: &Client| match client.live().await {
             Ok(_) | Err(ClientError::Api { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         };
         self.await_node(node, check_responds).await?;
-        Ok(self.nodes.confirm(node)?)
+        self.nodes.confirm(node)
     }
 
     /// Waits until `node` reports a quorum, and that all members on live hosts are healthy. Then
     /// records that `node` uses its new files. A new node has not joined the cluster yet, so it
     /// only has to respond.
-    pub(super) async fn await_restart(&self, node: &NodeConfig) -> Result<(), Failure> {
+    pub async fn await_restart(&self, node: &NodeConfig) -> Result<(), DeploymentError> {
         if Deployed::read(self.nodes.directory)?
             .node(&node.name())
             .is_new
@@ -220,12 +241,12 @@ impl Steps<'_> {
             }
         };
         self.await_node(node, check_serves).await?;
-        Ok(self.nodes.confirm(node)?)
+        self.nodes.confirm(node)
     }
 
     /// Adds the new nodes, waits for all members, and saves the cluster's ID in the directory.
     /// Returns one line for each change.
-    pub(super) async fn complete(&self) -> Result<String, Failure> {
+    pub async fn complete(&self) -> Result<String, DeploymentError> {
         let mut deployed = Deployed::read(self.nodes.directory)?;
         if deployed.awaits_restore && deployed.restore.as_ref().is_none_or(|plan| !plan.is_begun) {
             self.bootstrap_for_restore().await?;
@@ -242,10 +263,10 @@ impl Steps<'_> {
             };
             if record.is_new && !record.has_joined(status.member(&request.name)) {
                 let join = async || Ok(client.join_member(&request).await?);
-                wait_until("Adding the member", self.timeout, join)
+                wait_until("Adding the member", self.timeout, self.display, join)
                     .await
                     .map_err(|error| {
-                        Failure::Refused(format!(
+                        DeploymentError::Refused(format!(
                             "failed to add {}: {error}. A removed member needs 'kes cluster reset' \
                              first; see operate/members.md",
                             request.name
@@ -272,7 +293,7 @@ impl Steps<'_> {
 
     /// Waits until all members on live hosts are healthy. Fails at once if one of them lacks its
     /// data, because only the operator can repair that.
-    pub(super) async fn await_health(&self) -> Result<(), Failure> {
+    pub(super) async fn await_health(&self) -> Result<(), DeploymentError> {
         let dead = self.nodes.dead;
         let lacks_data = |member: &MemberStatus| {
             member.absence_cause() == AbsenceCause::OtherDataDirectory
@@ -289,7 +310,7 @@ impl Steps<'_> {
 
         let cluster = self.await_cluster(reason_to_wait).await?;
         match unhealthy_members(&cluster.status, dead) {
-            Some(problems) => Err(Failure::Refused(problems)),
+            Some(problems) => Err(DeploymentError::Refused(problems)),
             None => Ok(()),
         }
     }
@@ -297,7 +318,7 @@ impl Steps<'_> {
     /// Makes the cluster encrypt all records with the new root key, which is the first one that the
     /// nodes have loaded, unless that is done. Then waits until no member needs the former key.
     /// Returns a line about the rotation, or an empty string if none was needed.
-    pub(super) async fn rotate(&self) -> Result<String, Failure> {
+    pub async fn rotate(&self) -> Result<String, DeploymentError> {
         let cluster = self.await_quorum().await?;
         let root = &cluster.status.root_key;
         let mut loaded_secrets = cluster
@@ -314,7 +335,7 @@ impl Steps<'_> {
                 .client
                 .rotate_root_key(/* allow_former */ false)
                 .await
-                .or_failure("failed to rotate the root key: ")?;
+                .map_err(DeploymentError::server("failed to rotate the root key: "))?;
             text = format!("rotated to root key {}\n", summary.key_id);
         }
 
@@ -325,7 +346,13 @@ impl Steps<'_> {
                 None => Ok(()),
             }
         };
-        wait_until("Erasing older records", self.timeout, check_erased).await?;
+        wait_until(
+            "Erasing older records",
+            self.timeout,
+            self.display,
+            check_erased,
+        )
+        .await?;
         Ok(text)
     }
 }

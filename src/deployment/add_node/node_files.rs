@@ -13,32 +13,32 @@ use std::path::{Path, PathBuf};
 use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
-use keswick_deployment::directory::certificates::{
+use keswick_wire::cluster::ClusterStatus;
+
+use super::{Request, cluster_address, is_service};
+use crate::DeploymentError;
+use crate::directory::certificates::{
     CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
     names_of, new_key_pair, read_certificates, trusted_authority,
 };
-use keswick_deployment::directory::deployed::Deployed;
-use keswick_deployment::directory::layout::PlannedNode;
-use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_deployment::directory::{CONFIG_FILE, SERVICE_HOME, members};
-use keswick_wire::cluster::ClusterStatus;
-
-use super::{cluster_address, is_service};
-use crate::failure::Failure;
-use crate::init::args::AddArgs;
-use crate::terminal::output::{print_labeled_error, with_warnings};
+use crate::directory::deployed::Deployed;
+use crate::directory::layout::PlannedNode;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::{CONFIG_FILE, SERVICE_HOME, members};
+use crate::notice::with_warnings;
+use crate::unchecked::Notice;
 
 /// Derives the configuration of the new `node` from that of `model`, with the members in `status`.
 pub(super) fn new_config(
-    args: &AddArgs,
+    args: &Request<'_>,
     node: &PlannedNode,
     model: &NodeConfig,
     status: Option<&ClusterStatus>,
-) -> Result<NodeConfig, Failure> {
+) -> Result<NodeConfig, DeploymentError> {
     let mut config = model.clone();
     if let Some(status) = status {
         // List the members of the cluster, and the nodes that are still waiting to join it.
-        let mut deployed = Deployed::read(&args.directory)?;
+        let mut deployed = Deployed::read(args.directory)?;
         deployed.nodes.retain(|_, other| other.is_new);
         let joining_nodes = &deployed.nodes;
         config.add_missing_members(&status.members)?;
@@ -52,7 +52,7 @@ pub(super) fn new_config(
         &cluster_address(node),
     )?;
     config.set_addresses(node)?;
-    if let Some(site) = &args.site {
+    if let Some(site) = args.site {
         config.set("cluster.site", site)?;
     }
 
@@ -74,7 +74,8 @@ pub(super) fn write_node(
     model: &NodeConfig,
     config: NodeConfig,
     others: &[NodeConfig],
-) -> Result<(), Failure> {
+    notify: fn(Notice),
+) -> Result<(), DeploymentError> {
     let folder = directory.join(&node.name);
 
     // A service always gets its own key pair. So does a local node if the authority has signed the
@@ -96,15 +97,17 @@ pub(super) fn write_node(
                 contents.insert(folder.join(file), files::read(&model.directory.join(file))?);
             }
             PathAction::AskOperatorToCopy => {
-                let warning = format!("copy {} from another node, for '{setting}'", path.display());
-                print_labeled_error("WARNING:", &warning);
+                notify(Notice::Warning(format!(
+                    "copy {} from another node, for '{setting}'",
+                    path.display()
+                )));
             }
             PathAction::Skip => {}
         }
     }
 
     if gets_own_key_pair {
-        let (key, chain) = with_warnings(|warnings| {
+        let (key, chain) = with_warnings(notify, |warnings| {
             new_key_pair(authority.as_ref(), &served_names(node, others), warnings)
         })?;
         contents.insert(folder.join(KEY_FILE), SecretBytes::new(key.expose().into()));
@@ -203,19 +206,22 @@ fn aliases(node: &NodeConfig) -> Option<Vec<String>> {
 /// certificate of a service is added to that file, unless an authority of this program is its
 /// issuer.
 pub(super) fn add_to_lists(
-    args: &AddArgs,
+    args: &Request<'_>,
     config: &NodeConfig,
     node: &PlannedNode,
     status: Option<&ClusterStatus>,
-) -> Result<bool, Failure> {
+    notify: fn(Notice),
+) -> Result<bool, DeploymentError> {
     // Write the node into `cluster.members`, `admin.env` and the Ansible inventory.
-    with_warnings(|warnings| members::add_to_lists(&args.directory, config, warnings))?;
+    with_warnings(notify, |warnings| {
+        members::add_to_lists(args.directory, config, warnings)
+    })?;
     if !is_service(node) {
         return Ok(false);
     }
 
     let has_joined = status.is_some_and(|status| status.member(&config.name()).is_some());
-    Deployed::edit(&args.directory, |deployed| {
+    Deployed::edit(args.directory, |deployed| {
         let record = deployed.node(&config.name());
         if !has_joined {
             record.is_new = true;
@@ -227,7 +233,7 @@ pub(super) fn add_to_lists(
     let clients_need_certificate = !has_keswick_issuer(&chain[0]);
     if clients_need_certificate {
         for certificate in &chain {
-            add_trusted(&args.directory, certificate)?;
+            add_trusted(args.directory, certificate)?;
         }
     }
     Ok(clients_need_certificate)

@@ -15,13 +15,15 @@ use keswick_base::os::{files, input_file};
 use keswick_base::secret::SecretString;
 use keswick_cluster::{OpenSnapshotError, SealError, read_snapshot};
 use keswick_crypto::at_rest::{Keyring, RootKey, SnapshotHeader};
-use keswick_deployment::directory::node_config::NodeConfig;
-use keswick_deployment::directory::root_key_archive;
 use keswick_node::{KeyProtection, RootKeyFile, RootKeySettings};
 use keswick_state_machine::State;
 
-use crate::failure::{Failure, refused};
-use crate::terminal::output::print_labeled_error;
+use crate::DeploymentError;
+use crate::directory::node_config::NodeConfig;
+use crate::directory::refused;
+use crate::directory::root_key_archive;
+use crate::notice::warn_all;
+use crate::unchecked::Notice;
 
 /// A root key file with the keys that a snapshot needs.
 pub(crate) struct FittedKeys {
@@ -34,7 +36,9 @@ pub(crate) struct FittedKeys {
 /// Returns the name and the content of the root key file in the kept folder of the node `config`.
 /// Returns `None` if the configuration names no file, but has the key itself or names an
 /// environment variable.
-pub(crate) fn of_node(config: &NodeConfig) -> Result<Option<(String, SecretString)>, Failure> {
+pub(crate) fn of_node(
+    config: &NodeConfig,
+) -> Result<Option<(String, SecretString)>, DeploymentError> {
     let Some(path) = config.get("cluster.root_key.file") else {
         return Ok(None);
     };
@@ -43,7 +47,7 @@ pub(crate) fn of_node(config: &NodeConfig) -> Result<Option<(String, SecretStrin
     // same name.
     let file = Path::new(&path).file_name().unwrap_or_default();
     let content = RootKeyFile::read("--from", &config.directory.join(file)).map_err(|error| {
-        Failure::Refused(format!(
+        DeploymentError::Refused(format!(
             "{error}; give the root key of the snapshot with '--root-key'"
         ))
     })?;
@@ -57,7 +61,7 @@ pub(crate) fn fit(
     text: SecretString,
     kept_directory: Option<&Path>,
     snapshot: &Path,
-) -> Result<FittedKeys, Failure> {
+) -> Result<FittedKeys, DeploymentError> {
     let mut input = input_file::open(snapshot).map_err(files::failed("open", snapshot))?;
     let header = SnapshotHeader::read(&mut input)
         .map_err(|error| refused(&format!("{}: {error}", snapshot.display())))?;
@@ -105,7 +109,7 @@ fn with_key(
     key_id: &str,
     kept_directory: Option<&Path>,
     snapshot: &Path,
-) -> Result<SecretString, Failure> {
+) -> Result<SecretString, DeploymentError> {
     let keys = RootKeyFile::parse("the root key file", text.expose().as_bytes())
         .map_err(|error| refused(&error.to_string()))?
         .protections();
@@ -150,11 +154,12 @@ fn plain_keyring(text: &SecretString) -> Option<Keyring> {
 /// Loads and unwraps the root keys in `file`, or else those that the node configuration file
 /// `config` names.
 ///
-/// Fails if no key is usable. If only some keys are unusable, prints a warning for each and
+/// Fails if no key is usable. If only some keys are unusable, warns of each and
 /// continues, because the snapshot may not need them.
-pub(crate) async fn open(
+pub async fn open(
     config: Option<&Path>,
     file: Option<RootKeyFile>,
+    notify: fn(Notice),
 ) -> Result<Keyring, Box<dyn Error>> {
     let results = RootKeySettings::load(config)?.open(file).await?;
 
@@ -169,14 +174,13 @@ pub(crate) async fn open(
         .collect();
     let keyring = Keyring::new(keys).map_err(|_| problems.join("; "))?;
 
-    for problem in &problems {
-        print_labeled_error("WARNING:", problem);
-    }
+    warn_all(notify, problems);
     Ok(keyring)
 }
 
-pub(crate) fn not_opened(snapshot: &Path, reason: &str) -> Failure {
-    Failure::Refused(format!(
+/// Returns the error for a `snapshot` that can't be read or decrypted.
+pub fn not_opened(snapshot: &Path, reason: &str) -> DeploymentError {
+    DeploymentError::Refused(format!(
         "failed to open snapshot '{}': {reason}",
         snapshot.display()
     ))

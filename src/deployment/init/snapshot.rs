@@ -10,12 +10,12 @@ use keswick_backup_folder::digest::DigestReader;
 use keswick_backup_folder::folder;
 use keswick_base::os::{files, input_file};
 use keswick_base::secret::SecretString;
-use keswick_deployment::directory::deployed::PlannedRestore;
 
-use crate::failure::Failure;
-use crate::snapshot_files::root_keys;
-use crate::terminal::output::{print_labeled_error, print_note, with_warnings};
-use crate::terminal::progress::with_blocking_progress;
+use crate::DeploymentError;
+use crate::directory::deployed::PlannedRestore;
+use crate::notice::with_warnings;
+use crate::restore::root_keys;
+use crate::unchecked::Notice;
 
 /// The snapshot that the new cluster will restore.
 pub(super) struct ChosenSnapshot {
@@ -38,16 +38,21 @@ struct CheckedKeyFile {
 impl ChosenSnapshot {
     /// Takes the file `argument`, or the newest one in that folder. `kept_id` is the ID of the lost
     /// cluster, if it is known.
-    pub(super) fn new(argument: &Path, kept_id: Option<&str>) -> Result<Self, Failure> {
-        let path = with_warnings(|warnings| folder::choose(argument, kept_id, warnings))?;
+    pub(super) fn new(
+        argument: &Path,
+        kept_id: Option<&str>,
+        notify: fn(Notice),
+    ) -> Result<Self, DeploymentError> {
+        let path = with_warnings(notify, |warnings| {
+            folder::choose(argument, kept_id, warnings)
+        })?;
         if let Some((expected_id, snapshot_id)) = kept_id.zip(folder::cluster_id_in(&path))
             && expected_id != snapshot_id
         {
-            let warning = format!(
+            notify(Notice::Warning(format!(
                 "the snapshot is from the cluster {snapshot_id}, but the kept directory has the \
                  ID {expected_id}"
-            );
-            print_labeled_error("WARNING:", &warning);
+            )));
         }
 
         Ok(Self {
@@ -64,15 +69,13 @@ impl ChosenSnapshot {
         &mut self,
         text: &SecretString,
         kept_directory: Option<&Path>,
-    ) -> Result<SecretString, Failure> {
+    ) -> Result<SecretString, DeploymentError> {
         let is_same = |file: &&CheckedKeyFile| file.original.expose() == text.expose();
         if let Some(file) = self.checked.iter().find(is_same) {
             return Ok(file.fitted.clone());
         }
 
-        let fitted = with_blocking_progress("Checking the snapshot", || {
-            root_keys::fit(text.clone(), kept_directory, &self.path)
-        })?;
+        let fitted = root_keys::fit(text.clone(), kept_directory, &self.path)?;
         // `state` is the decrypted content of the snapshot.
         self.is_opened |= fitted.state.is_some();
         self.checked.push(CheckedKeyFile {
@@ -84,7 +87,10 @@ impl ChosenSnapshot {
 
     /// Returns the record for the playbook. Returns `None` if the playbook could not use the
     /// snapshot: if it comes from a pipe, shows no cluster ID, or has a path that is not UTF-8.
-    pub(super) fn plan(&self) -> Result<Option<PlannedRestore>, Failure> {
+    pub(super) fn plan(
+        &self,
+        notify: fn(Notice),
+    ) -> Result<Option<PlannedRestore>, DeploymentError> {
         let cluster_id = folder::cluster_id_in(&self.path);
         let file = std::path::absolute(&self.path).map_err(files::failed("open", &self.path))?;
         let Some(cluster_id) = cluster_id else {
@@ -95,9 +101,10 @@ impl ChosenSnapshot {
         }
 
         if !self.is_opened {
-            print_note(
-                "the root key is wrapped or split, so only the snapshot's header was checked",
-            );
+            notify(Notice::Note(
+                "the root key is wrapped or split, so only the snapshot's header was checked"
+                    .to_owned(),
+            ));
         }
         Ok(Some(PlannedRestore {
             sha256: DigestReader::open(&file)?.finish()?,

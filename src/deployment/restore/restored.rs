@@ -10,11 +10,10 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
 use keswick_client::Client;
 use keswick_cluster::scheduled_snapshot_time;
-use keswick_deployment::survey::survey_failure;
 use keswick_diagnosis::Observations;
 use keswick_wire::cluster::RestoreSummary;
 
-use crate::terminal::output::print_labeled_error;
+use crate::unchecked::Notice;
 
 /// How long the nodes may take to list the files of the restored cluster.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,26 +57,27 @@ struct EarlierFile {
 
 /// Warns if the restore that `summary` describes has brought back no keys, unless the cluster
 /// reports that its keys are in an external keystore.
-pub(crate) async fn warn_of_missing_keys(client: &Client, summary: &RestoreSummary) {
+pub async fn warn_of_missing_keys(client: &Client, summary: &RestoreSummary, notify: fn(Notice)) {
     if summary.keys == 0
         && !client
             .cluster_status()
             .await
             .is_ok_and(|status| status.keys_elsewhere)
     {
-        print_labeled_error("WARNING:", NO_KEYS_WARNING);
+        notify(Notice::Warning(NO_KEYS_WARNING.to_owned()));
     }
 }
 
-/// Prints what the operator must know about other snapshots. The restore of `path` has started at
+/// Reports what the operator must know about other snapshots. The restore of `path` has started at
 /// `start`. If `path` is a URL, `modified` is the Unix time of its object.
-pub(crate) async fn report_other_snapshots(
+pub async fn report_other_snapshots(
     client: &Client,
     path: &Path,
     modified: Option<i64>,
     start: Instant,
+    notify: fn(Notice),
 ) {
-    warn_if_named_in_future(path);
+    warn_if_named_in_future(path, notify);
 
     let deadline = Instant::now() + LISTING_TIMEOUT;
     let mut files = earlier_files(client, start).await;
@@ -88,7 +88,7 @@ pub(crate) async fn report_other_snapshots(
     if !files.is_complete {
         let warning = "it is unknown whether the nodes have newer snapshots of this cluster; check \
                        'kes cluster snapshot ls'";
-        print_labeled_error("WARNING:", warning);
+        notify(Notice::Warning(warning.to_owned()));
     }
 
     let Some(EarlierFile {
@@ -100,40 +100,33 @@ pub(crate) async fn report_other_snapshots(
         return;
     };
     if time_of(path, modified).is_some_and(|restored_time| time > restored_time) {
-        print_labeled_error(
-            "WARNING:",
-            &format!(
-                "{node} has a newer snapshot of this cluster: {file}. 'kes cluster snapshot merge' \
+        notify(Notice::Warning(format!(
+            "{node} has a newer snapshot of this cluster: {file}. 'kes cluster snapshot merge' \
                  adds its keys. {REHEARSAL_ADVICE}"
-            ),
-        );
+        )));
     } else {
-        print_labeled_error(
-            "NOTE:",
-            &format!(
-                "{node} writes its snapshots beside those of the original cluster, whose latest is \
+        notify(Notice::Caution(format!(
+            "{node} writes its snapshots beside those of the original cluster, whose latest is \
                  {file}. {REHEARSAL_ADVICE}"
-            ),
-        );
+        )));
     }
 }
 
 /// Warns if the name of the scheduled snapshot at `path` has a time in the future. Such a file
 /// looks like the newest one, even if other files were written after it.
-pub(crate) fn warn_if_named_in_future(path: &Path) {
+pub fn warn_if_named_in_future(path: &Path, notify: fn(Notice)) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let now = Timestamp::now().seconds;
     let limit = now.saturating_add_unsigned(CLOCK_DIFFERENCE_MAX.as_secs());
 
     if let Some(time) = scheduled_snapshot_time(&name).filter(|time| *time > limit) {
-        let warning = format!(
+        notify(Notice::Warning(format!(
             "this snapshot is named after {}, but this machine's clock shows {}. If that clock is \
              right, files with earlier names may be newer, and have more keys: compare them with \
              'kes cluster snapshot show', and add their keys with 'kes cluster snapshot merge'",
             Timestamp::from_seconds(time),
             Timestamp::from_seconds(now)
-        );
-        print_labeled_error("WARNING:", &warning);
+        )));
     }
 }
 
@@ -159,7 +152,8 @@ async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
         .survey_all(false)
         .await
         .into_iter()
-        .map(|survey| (String::new(), survey.map_err(survey_failure)))
+        .flatten()
+        .map(|survey| (String::new(), Ok(survey)))
         .collect::<Vec<_>>();
     let observations = Observations::new(&responses, Timestamp::now().seconds);
 

@@ -16,22 +16,24 @@ use std::fs;
 use keswick_base::os::files;
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_crypto::tls::certificate::is_ca;
-use keswick_deployment::directory::ADMIN_ENVIRONMENT;
-use keswick_deployment::directory::certificates::{
-    AUTHORITY_FILE, Certificate, NEXT_AUTHORITY_FILE, add_trusted, encode_certificates,
-    is_own_authority, is_signed_by, new_authority, read_authority, subject,
-};
-use keswick_deployment::directory::comparison::Comparison;
-use keswick_deployment::environment_file::SERVER_CERTIFICATES;
 
 use super::Directory;
 use super::clocks::check_is_valid_for_nodes;
 use super::renewal::Renewal;
-use crate::failure::{Failure, refused};
+use crate::DeploymentError;
+use crate::directory::ADMIN_ENVIRONMENT;
+use crate::directory::certificates::{
+    AUTHORITY_FILE, Certificate, NEXT_AUTHORITY_FILE, add_trusted, encode_certificates,
+    is_own_authority, is_signed_by, new_authority, read_authority, subject,
+};
+use crate::directory::comparison::Comparison;
+use crate::directory::refused;
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::unchecked::Notice;
 
 impl Directory<'_> {
     /// Creates the next authority unless it exists, and adds it to the file for clients.
-    pub(super) fn introduce_authority(&self) -> Result<String, Failure> {
+    pub(super) fn introduce_authority(&self) -> Result<String, DeploymentError> {
         let path = self.path.join(NEXT_AUTHORITY_FILE);
         let next = match read_authority(&path)? {
             Some(next) => next,
@@ -58,7 +60,7 @@ impl Directory<'_> {
     }
 
     /// Deletes the next authority, which has signed nothing.
-    pub(super) fn cancel_authority(&self) -> Result<String, Failure> {
+    pub(super) fn cancel_authority(&self) -> Result<String, DeploymentError> {
         let path = self.path.join(NEXT_AUTHORITY_FILE);
         let next = read_authority(&path)?
             .ok_or_else(|| refused("no new authority waits for '--switch'"))?;
@@ -89,7 +91,11 @@ impl Directory<'_> {
     }
 
     /// Makes the next authority the current one, and renews the certificates with it.
-    pub(super) fn switch_authority(&self, comparison: &Comparison) -> Result<String, Failure> {
+    pub(super) fn switch_authority(
+        &self,
+        comparison: &Comparison,
+        notify: fn(Notice),
+    ) -> Result<String, DeploymentError> {
         let next_path = self.path.join(NEXT_AUTHORITY_FILE);
         let current_path = self.path.join(AUTHORITY_FILE);
         let next =
@@ -100,7 +106,7 @@ impl Directory<'_> {
         fs::rename(&next_path, &current_path).map_err(files::failed("rename", &next_path))?;
         files::sync_parent(&current_path)?;
 
-        let renewal_text = self.renew(&next, Renewal::Switch)?;
+        let renewal_text = self.renew(&next, Renewal::Switch, notify)?;
         Ok(format!(
             "{renewal_text}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe \
              place.\n"
@@ -108,7 +114,7 @@ impl Directory<'_> {
     }
 
     /// Fails unless the file for clients lists `authority`.
-    pub(super) fn check_trusted(&self, authority: &Authority) -> Result<(), Failure> {
+    pub(super) fn check_trusted(&self, authority: &Authority) -> Result<(), DeploymentError> {
         if !self.trusted.contains(authority.certificate()) {
             return Err(refused(&format!(
                 "{} lacks the authority, so clients would reject its certificates; begin with \
@@ -137,7 +143,11 @@ impl Directory<'_> {
 
     /// Removes the outdated certificates from the file for clients. Fails if a node may still need
     /// one. With `force`, nodes need not be reachable.
-    pub(super) fn drop_old(&self, authority: &Authority, force: bool) -> Result<String, Failure> {
+    pub(super) fn drop_old(
+        &self,
+        authority: &Authority,
+        force: bool,
+    ) -> Result<String, DeploymentError> {
         self.check_trusted(authority)?;
         for node in &self.nodes {
             let problem = match &node.presented {
@@ -171,7 +181,7 @@ impl Directory<'_> {
     pub(super) fn drop_trusted(
         &self,
         is_dropped: impl FnMut(&Certificate) -> bool,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, DeploymentError> {
         let (dropped, kept): (Vec<_>, Vec<_>) = self.trusted.iter().cloned().partition(is_dropped);
         files::rewrite(
             &self.path.join(SERVER_CERTIFICATES),

@@ -1,0 +1,289 @@
+//! `kes init`: writes everything that a new cluster needs into one directory.
+//!
+//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
+//! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
+//! .rpm package decides its paths, and has no `home`. All nodes of a directory are of the same
+//! kind.
+//!
+//! The *root key* encrypts all keys and snapshots of the cluster. The *authority* is the
+//! directory's own CA, which signs the certificates of the nodes. With `--from` or `--snapshot`,
+//! the directory is prepared for a *restore*: its cluster starts empty, and then gets the snapshot
+//! of a lost cluster.
+
+mod from_directory;
+pub(crate) mod instructions;
+pub(crate) mod root_key_report;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use keswick_base::os::files;
+use keswick_base::os::output_file::PUBLIC;
+use keswick_base::os::system;
+use keswick_base::secret::SecretString;
+use keswick_base::text::quoting::shell_word;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::at_rest::RootKey;
+use keswick_crypto::tls::pem;
+use keswick_node::RootKeyFile;
+
+use self::from_directory::{Prepared, await_restore};
+use self::instructions::{instructions, restore_instructions};
+use self::snapshot::ChosenSnapshot;
+use crate::DeploymentError;
+use crate::api_key_file::api_key_line;
+use crate::directory::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
+    new_key_pair,
+};
+use crate::directory::inventory;
+use crate::directory::layout::{Layout, PlannedNode};
+use crate::directory::node_config::NodeConfig;
+use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, ROOT_KEY_FILE, layout};
+use crate::environment_file::{
+    EnvironmentFile, SERVER_CERTIFICATES, VariableSet, absolute_directory, with_optional_key,
+};
+use crate::notice::{warn_all, with_warnings};
+use crate::unchecked::Notice;
+
+/// End of the instructions for a directory that reuses a root key, but nothing else.
+const NEW_CREDENTIALS_NOTE: &str = "\nThe admin and the certificates are new, so existing \
+                                    clients reject this cluster. To keep them, use '--from' \
+                                    instead.\n";
+
+/// Name of the command in usage errors.
+const COMMAND: &str = "kes init";
+
+/// What the operator has specified about the new directory.
+pub struct Request<'a> {
+    /// Path of the new directory, as the operator has written it.
+    pub directory: &'a str,
+    /// The nodes of the cluster.
+    pub layout: Layout<'a>,
+    /// Whether the nodes write an audit log. With `None`, new nodes do, and kept ones stay as they
+    /// are.
+    pub audit: Option<bool>,
+    /// The operator's copy of a lost cluster's directory, whose secrets and settings are reused.
+    pub from: Option<&'a Path>,
+    /// The snapshot to restore, or a backup folder. Ignored without `from` and `root_key`.
+    pub snapshot: Option<&'a Path>,
+    /// File with the root key that the nodes get.
+    pub root_key: Option<&'a Path>,
+}
+
+/// Writes the files, and returns the instructions for the user. With a snapshot, it must be called
+/// on a runtime.
+pub fn run(args: &Request<'_>, notify: fn(Notice)) -> Result<String, DeploymentError> {
+    let argument = args.directory;
+    let (root, directory) = absolute_directory(Path::new(argument))?;
+    // `root` and `directory` are the same absolute path, as a path and as text.
+    let directory = directory.as_str();
+    let nodes = layout::plan(&args.layout, directory)
+        .map_err(|message| DeploymentError::usage(COMMAND, message))?;
+    if files::has_entries(&root)? {
+        return Err(DeploymentError::Refused(format!(
+            "'{argument}' is not empty, and nothing was changed; for another cluster, run 'kes \
+             init <directory>'"
+        )));
+    }
+
+    let given_root_key = args
+        .root_key
+        .map(|path| RootKeyFile::read("--root-key", path))
+        .transpose()
+        .map_err(|error| DeploymentError::Refused(error.to_string()))?
+        .map(|file| file.text);
+
+    let quoted_directory = shell_word(argument.trim_end_matches('/'));
+    if let Some(kept_directory) = args.from {
+        let prepared = from_directory::prepare(
+            args,
+            kept_directory,
+            directory,
+            given_root_key.as_ref(),
+            notify,
+        )?;
+        root_key_report::report(&NodeConfig::read_all(&root)?, notify);
+        return Ok(restore_instructions(
+            &prepared,
+            &quoted_directory,
+            given_root_key.is_some(),
+        ));
+    }
+
+    // Without `--root-key`, there is no `--snapshot` either, and the cluster is entirely new.
+    let Some(root_key) = given_root_key else {
+        write_directory(
+            args,
+            &root,
+            directory,
+            &nodes,
+            &generate_root_key()?,
+            notify,
+        )?;
+        return Ok(instructions(&nodes, &quoted_directory));
+    };
+
+    let text = if let Some(snapshot_path) = args.snapshot {
+        let prepared = prepare_restore(
+            args,
+            snapshot_path,
+            &root,
+            directory,
+            nodes,
+            &root_key,
+            notify,
+        )?;
+        restore_instructions(&prepared, &quoted_directory, /* has_given_key */ true)
+    } else {
+        write_directory(args, &root, directory, &nodes, &root_key, notify)?;
+        instructions(&nodes, &quoted_directory)
+    };
+    Ok(text + NEW_CREDENTIALS_NOTE)
+}
+
+/// Returns the content of a file with a new root key.
+fn generate_root_key() -> Result<SecretString, DeploymentError> {
+    let key = RootKey::generate()?;
+    Ok(SecretString::new([key.to_text().expose(), "\n"].concat()))
+}
+
+/// Writes a directory like [`write_directory`], and records in it that its cluster waits for the
+/// restore of the snapshot at `snapshot_path`.
+fn prepare_restore(
+    args: &Request<'_>,
+    snapshot_path: &Path,
+    root: &Path,
+    directory: &str,
+    nodes: Vec<PlannedNode>,
+    root_key: &SecretString,
+    notify: fn(Notice),
+) -> Result<Prepared, DeploymentError> {
+    let mut snapshot = ChosenSnapshot::new(snapshot_path, /* kept_id */ None, notify)?;
+    // `fit` checks that the root key opens the snapshot, and returns the key file for the nodes.
+    let key_file = snapshot.fit(root_key, /* kept_directory */ None)?;
+    // This is `None` if the Ansible playbook can't use the snapshot, such as one from a pipe.
+    let planned_restore = snapshot.plan(notify)?;
+
+    write_directory(args, root, directory, &nodes, &key_file, notify)?;
+    let recorded_path = planned_restore.as_ref().map(|restore| restore.file.clone());
+    await_restore(root, &nodes, planned_restore)?;
+    Ok(Prepared {
+        nodes,
+        has_postponed_settings: false,
+        snapshot: recorded_path,
+    })
+}
+
+/// Writes the files of a cluster with a new admin and new certificates into `root`. `directory` is
+/// the same path as text.
+fn write_directory(
+    args: &Request<'_>,
+    root: &Path,
+    directory: &str,
+    nodes: &[PlannedNode],
+    root_key: &SecretString,
+    notify: fn(Notice),
+) -> Result<(), DeploymentError> {
+    files::create_tree(
+        &directories(root, nodes),
+        &generate(
+            nodes,
+            directory,
+            root_key,
+            args.audit.unwrap_or(true),
+            notify,
+        )?,
+    )?;
+    make_certificates_public(root);
+    // Write the inventory, which lists the hosts for Ansible.
+    warn_all(notify, inventory::update(root, None));
+
+    root_key_report::report(&NodeConfig::read_all(root)?, notify);
+    Ok(())
+}
+
+/// Returns the directories that have to be created for the `nodes` in `root`, parents first.
+fn directories(root: &Path, nodes: &[PlannedNode]) -> Vec<PathBuf> {
+    let mut directories = Vec::new();
+    if !root.is_dir() {
+        directories.push(root.to_owned());
+    }
+    for node in nodes {
+        directories.push(root.join(&node.name));
+        if let Some(home) = &node.home {
+            directories.push(Path::new(home).join("snapshots"));
+        }
+    }
+    directories
+}
+
+/// Lets every user read `servers.crt` in `root`, whatever the umask is. A container that mounts
+/// this file may run as another user.
+fn make_certificates_public(root: &Path) {
+    // Ignore the error: Windows and some file systems have no modes.
+    let _ = system::set_mode(&root.join(SERVER_CERTIFICATES), PUBLIC);
+}
+
+/// Returns the path and content of each file.
+fn generate(
+    nodes: &[PlannedNode],
+    directory: &str,
+    root_key: &SecretString,
+    has_audit: bool,
+    notify: fn(Notice),
+) -> Result<Vec<(PathBuf, SecretString)>, DeploymentError> {
+    let admin = ApiKey::generate()?;
+    let authority = new_authority()?;
+
+    let mut files = Vec::from_iter(files::missing_git_ignore(Path::new(directory)));
+    let mut add = |name: &str, text: &str| {
+        files.push((
+            Path::new(directory).join(name),
+            SecretString::new(text.to_owned()),
+        ));
+    };
+
+    for node in nodes {
+        let name = &node.name;
+        let (key, chain) = with_warnings(notify, |warnings| {
+            new_key_pair(Some(&authority), &names_for(&node.host), warnings)
+        })?;
+        add(
+            &format!("{name}/{CONFIG_FILE}"),
+            &node.config(nodes, &admin.identity(), has_audit),
+        );
+        add(&format!("{name}/{ROOT_KEY_FILE}"), root_key.expose());
+        add(&format!("{name}/{KEY_FILE}"), key.expose());
+        add(
+            &format!("{name}/{CERTIFICATE_FILE}"),
+            &encode_certificates(&chain),
+        );
+    }
+
+    add(AUTHORITY_FILE, authority.to_pem().expose());
+    add(
+        SERVER_CERTIFICATES,
+        &pem::encode_certificate(authority.certificate()),
+    );
+    add(ADMIN_KEY_FILE, api_key_line(&admin).expose());
+    add(ADMIN_ENVIRONMENT, &admin_environment(nodes, directory));
+    Ok(files)
+}
+
+/// Returns the content of `admin.env`: the shell commands that let `kes` act as the admin. If the
+/// admin's key file is missing, they keep the API key that the shell already has.
+fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
+    let file = EnvironmentFile {
+        purpose: "Lets 'kes' act as the admin of this cluster. Load it with: . ./admin.env",
+        directory,
+        sets: &[VariableSet::Kes],
+        servers: &nodes.iter().map(PlannedNode::url).collect::<Vec<_>>(),
+        api_key_file: ADMIN_KEY_FILE,
+        ca_file: Some(SERVER_CERTIFICATES),
+        default_key: None,
+    };
+    with_optional_key(&file.for_shell(), ADMIN_KEY_FILE)
+}
