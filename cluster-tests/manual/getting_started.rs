@@ -86,7 +86,10 @@ fn give_access(reader: &mut Reader<'_>) {
     reader.assert_works("kes key create billing-1");
     reader.run_block(page, "kes access grant");
     let users = reader.run_block(page, "kes access ls --key");
-    assert!(users.contains("decrypt,encrypt,generate"), "{users}");
+    assert!(
+        users.contains("decrypt,describe,encrypt,generate,rewrap"),
+        "{users}"
+    );
     reader.run_block(page, "kes access ls\n");
     reader.run_block(page, "kes access grant on-call");
     reader.run_block(page, "kes access grant alice");

@@ -132,6 +132,48 @@ pub fn set(
     key: &str,
     value: &str,
 ) -> Result<SecretString, EditError> {
+    // A JSON string is also a YAML string.
+    let quoted = serde_json::Value::from(value).to_string();
+    set_literal(text, section, key, value, quoted)
+}
+
+/// Returns `text` with `enabled: true` in the top-level `section`, which is appended if it is
+/// missing.
+///
+/// # Errors
+///
+/// Fails if the result would differ from `text` in any other setting.
+pub fn enable(text: &str, section: &str) -> Result<SecretString, EditError> {
+    let old = parse_document(text)?.root;
+    if find(&old, &[section]).is_some() {
+        return set_literal(text, &[section], "enabled", "true", "true".to_owned());
+    }
+
+    let line_ending = if text.contains("\r\n") { "\r\n" } else { "\n" };
+    let lines = [text, &format!("{section}:"), "  enabled: true", ""];
+    let changed = SecretString::new(lines.join(line_ending));
+    match parse_document(changed.expose()) {
+        Ok(new)
+            if find(&new.root, &[section, "enabled"]).is_some()
+                && is_same_except(&old, &new.root, &[section]) =>
+        {
+            Ok(changed)
+        }
+        _ => Err(EditError::Layout(
+            format!("{section}.enabled"),
+            "true".to_owned(),
+        )),
+    }
+}
+
+/// Like [`set`], but writes `value` as the YAML text `literal`.
+fn set_literal(
+    text: &str,
+    section: &[&str],
+    key: &str,
+    value: &str,
+    literal: String,
+) -> Result<SecretString, EditError> {
     let old = parse_document(text)?.root;
     let siblings = find(&old, section).map_or(&[][..], entries);
     let Some((first, _)) = siblings.first() else {
@@ -148,8 +190,6 @@ pub fn set(
         return Ok(SecretString::new(text.to_owned()));
     }
 
-    // A JSON string is also a YAML string.
-    let quoted = serde_json::Value::from(value).to_string();
     let existing = siblings.iter().find(|(name, _)| is_named(name, key));
     let last_scalar = siblings.iter().rfind(|(_, value)| value.scalar().is_some());
     // The new line is placed at this setting, and gets its indentation.
@@ -166,7 +206,7 @@ pub fn set(
     } else {
         ""
     };
-    let new_line = format!("{indent}{key}: {quoted}{comment}{line_ending}");
+    let new_line = format!("{indent}{key}: {literal}{comment}{line_ending}");
 
     let range = if existing.is_some() {
         // Replace the setting's line.
@@ -185,7 +225,7 @@ pub fn set(
     let changed = SecretString::new(lines.concat());
     match parse_document(changed.expose()) {
         Ok(new) if has_value(&new.root) && is_same_except(&old, &new.root, &path) => Ok(changed),
-        _ => Err(EditError::Layout(path.join("."), quoted)),
+        _ => Err(EditError::Layout(path.join("."), literal)),
     }
 }
 
@@ -327,6 +367,18 @@ mod tests {
         ] {
             assert_eq!(with_id(before).as_deref(), Ok(after));
         }
+    }
+
+    #[test]
+    fn a_section_is_enabled_or_appended() {
+        for (before, after) in [
+            ("a: 1", "a: 1\ns:\n  enabled: true\n"),
+            ("s:\n  b: 1\n", "s:\n  b: 1\n  enabled: true\n"),
+            ("s:\n  enabled: no # c\n", "s:\n  enabled: true # c\n"),
+        ] {
+            assert_eq!(enable(before, "s").expect("YAML").expose(), after);
+        }
+        assert!(enable("{a: 1}", "s").is_err());
     }
 
     #[test]

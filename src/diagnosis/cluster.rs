@@ -128,6 +128,8 @@ fn settings(observations: &Observations<'_>) -> Vec<Finding> {
     let nodes = observations
         .nodes
         .iter()
+        // A server without a cluster has no name.
+        .filter(|(_, report)| !report.name.is_empty())
         .map(|(name, report)| (*name, &report.settings));
 
     let action = "give all members the same setting, and reload or restart them; see \

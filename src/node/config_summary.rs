@@ -25,7 +25,6 @@ type Settings = Vec<(&'static str, String)>;
 /// Returns the summary of `config`, for a node that starts with it.
 pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
     let cluster = config.cluster.as_ref();
-    // Only the members of a cluster have settings to compare.
     let shared = match cluster {
         Some(cluster) => [
             access_settings(config),
@@ -33,7 +32,11 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
             startup_settings(cluster),
         ]
         .concat(),
-        None => Vec::new(),
+        // A single server has nothing to compare, but commands need to know which APIs it serves.
+        None => access_settings(config)
+            .into_iter()
+            .filter(|(name, _)| ["transit.mount", "aws_kms"].contains(name))
+            .collect(),
     };
 
     ConfigSummary {

@@ -18,7 +18,10 @@ fn a_search_counts_the_uses_on_all_nodes_and_names_each_gap() {
     cluster.succeeds("for s in ${KES_SERVER//,/ }; do kes cluster status --wait -s $s; done; kes key create k; kes access grant --keys k app");
     cluster.succeeds(". app-access/env; for s in ${KES_SERVER//,/ }; do kes key dek -s $s k; kes key dek -s $s k; done");
 
-    cluster.fails(". app-access/env; kes audit search", "only the admin");
+    cluster.fails(
+        ". app-access/env; kes audit search",
+        "only admins and auditors",
+    );
     cluster.succeeds("kes access revoke app");
 
     nodes[0].signal(Signal::TERM);

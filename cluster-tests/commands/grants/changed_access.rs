@@ -1,4 +1,4 @@
-//! Tests a repeated `kes access grant`, the preset `monitor`, and what the commands say about login roles.
+//! Tests a repeated `kes access grant`, the presets `monitor` and `auditor`, and what the commands say about login roles.
 
 use crate::commands::new_cluster::{NewCluster, finish};
 use crate::harness::command::pty::Terminal;
@@ -94,6 +94,98 @@ fn a_person_on_call_sees_the_cluster_and_changes_nothing() {
     assert!(
         denied.contains(&format!("you acted as the identity {}", identity.trim())),
         "{denied}"
+    );
+}
+
+#[test]
+fn an_auditor_sees_keys_rights_and_the_audit_log_and_changes_nothing() {
+    let (cluster, _server) = NewCluster::init_with(1, &["--audit"]).start_single_node();
+    cluster.succeeds(
+        "kes key create k; kes access grant app --keys k; kes access grant audit --preset auditor",
+    );
+    let as_auditor = |command: &str| format!(". audit-access/env; kes {command}");
+
+    for (command, text) in [
+        ("cluster status", "node1"),
+        ("key ls --long", "k"),
+        ("access ls", "auditor"),
+        ("access ls --key k --json", r#""complete":true"#),
+        ("audit search --key k", "create"),
+    ] {
+        prints(&cluster, &as_auditor(command), text);
+    }
+    for command in [
+        "key dek k",
+        "key hmac k a",
+        "key rotate k",
+        "key create n",
+        "access revoke app",
+    ] {
+        cluster.fails(&as_auditor(command), "not authorized");
+    }
+    cluster.fails("kes access grant audit --keys k", "uses no keys");
+
+    // No wildcard grants the search.
+    cluster.succeeds(r#"echo '{"allow":["/*","/v1/log/*","/v1/log/search*"]}' | kes policy create --force audit -"#);
+    cluster.fails(&as_auditor("audit search"), "only admins and auditors");
+}
+
+#[test]
+fn a_repeated_grant_lets_an_older_policy_rewrap() {
+    const OLDER: &str = r#"echo '{"allow":["/v1/key/generate/k*","/v1/key/encrypt/k*","/v1/key/decrypt/k*"]}' | kes policy create --force app -"#;
+    const REWRAP: &str = "(. app-access/env; kes key encrypt k a | kes key rewrap --in - k)";
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(&format!(
+        "kes key create k; kes access grant app --keys 'k*'; {REWRAP}"
+    ));
+
+    for flags in ["", "--keys 'k*'"] {
+        cluster.succeeds(OLDER);
+        cluster.fails(REWRAP, "not authorized");
+        prints(&cluster, "kes access ls", "encrypt  k*");
+        cluster.fails("kes access grant app --keys 'k*,other'", "--force");
+
+        prints(
+            &cluster,
+            &format!("kes access grant app {flags}"),
+            "new rule /v1/key/rewrap/k*",
+        );
+        cluster.succeeds(&format!("{REWRAP}; . app-access/env; kes key info k"));
+    }
+}
+
+#[test]
+fn a_revoked_application_keeps_its_name_in_the_audit_log() {
+    let (cluster, server) = NewCluster::init_with(1, &["--audit"]).start_single_node();
+    cluster.succeeds("kes access grant app --keys 'k*' --preset object-store --no-protect; kes access grant other --keys o");
+    let as_app = "KES_API_KEY=$(cat app-access/apikey) kes key";
+    cluster.succeeds(&format!("{as_app} create k"));
+    let key_info = || finish(Terminal::spawn(&mut cluster.shell("kes key info k")));
+    assert!(key_info().contains(" (app)"));
+
+    cluster.succeeds("kes access revoke app");
+    server.reload();
+    cluster.fails(&format!("{as_app} dek k"), "not authorized");
+    prints(
+        &cluster,
+        "kes audit search --client app --outcome denied",
+        "(revoked:app)",
+    );
+    prints(
+        &cluster,
+        "kes audit search --client other",
+        "No matching record",
+    );
+    assert!(key_info().contains(" (has no access now)"));
+
+    cluster.fails(
+        "KES_API_KEY=$(kes identity new) kes key dek k",
+        "not authorized",
+    );
+    prints(
+        &cluster,
+        "kes audit search --client app",
+        "identities without a policy were denied too",
     );
 }
 

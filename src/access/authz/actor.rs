@@ -5,6 +5,7 @@
 //! precedence. The cluster's entry is then called *shadowed*, and the actor logs a warning.
 
 use actix::{Actor, Addr, Context, Handler};
+use keswick_base::identity::Identity;
 use keswick_base::limits::MAILBOX_CAPACITY;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
@@ -46,7 +47,10 @@ impl AuthzActor {
 
     /// Replaces the whole policy set and publishes it. Logs a warning if the shadowed entries have
     /// changed.
-    fn replace(&mut self, set: PolicySet) {
+    fn replace(&mut self, mut set: PolicySet) {
+        set.revoked = self.set.revoked.clone();
+        self.record_revoked(self.set.identities(""), &mut set);
+
         let shadowed = ShadowedEntries::of(&set);
         self.publish(set);
 
@@ -61,16 +65,39 @@ impl AuthzActor {
     fn change(&mut self, changes: Vec<ReplicatedChange>) {
         let mut replicated = self.set.replicated().clone();
         let mut has_shadowing_changed = false;
+        let mut removed = Vec::new();
         for change in changes {
+            if let ReplicatedChange::Assignment(identity, None)
+            | ReplicatedChange::Admin(identity, None) = &change
+            {
+                removed.push(identity.clone());
+            }
             // Shadowing depends only on the configured part of the set, which these changes don't
             // affect, so the old set can be used.
             has_shadowing_changed |= self.shadowed.record_change(&self.set, &change);
             replicated.apply(change);
         }
 
-        self.publish(self.set.with_replicated(replicated));
+        let mut set = self.set.with_replicated(replicated);
+        self.record_revoked(removed.iter(), &mut set);
+        self.publish(set);
         if has_shadowing_changed {
             self.shadowed.log_warning();
+        }
+    }
+
+    /// Records in the `next` set which of the `candidates` lose their policy with it.
+    fn record_revoked<'a>(
+        &self,
+        candidates: impl Iterator<Item = &'a Identity>,
+        next: &mut PolicySet,
+    ) {
+        for identity in candidates {
+            if next.assigned_policy(identity).is_none()
+                && let Some(former) = self.set.assigned_policy(identity)
+            {
+                next.revoked.insert(identity, former.name);
+            }
         }
     }
 

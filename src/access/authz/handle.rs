@@ -272,7 +272,8 @@ impl Authorizer {
     /// Returns the name of the policy of `identity` for an audit record, or `None` if it has none.
     /// Hot path.
     ///
-    /// The admin has no policy, and is recorded with the placeholder `ADMIN_POLICY`.
+    /// The admin has no policy, and is recorded with the placeholder `ADMIN_POLICY`. A revoked
+    /// identity is recorded with a placeholder that names its former policy.
     pub(crate) fn policy_name(&self, identity: &Identity) -> Option<Arc<str>> {
         static ADMIN: LazyLock<Arc<str>> = LazyLock::new(|| ADMIN_POLICY.into());
 
@@ -280,7 +281,10 @@ impl Authorizer {
         if policies.is_admin(identity) {
             return Some(Arc::clone(&ADMIN));
         }
-        Some(Arc::clone(policies.assigned_policy(identity)?.name))
+        match policies.assigned_policy(identity) {
+            Some(assigned) => Some(Arc::clone(assigned.name)),
+            None => policies.revoked.policy_in_records(identity).cloned(),
+        }
     }
 
     /// Returns the current policies.

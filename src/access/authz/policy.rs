@@ -168,8 +168,9 @@ const fn without_final_slash(route: &str) -> &[u8] {
     route.as_bytes().split_at(route.len() - 1).0
 }
 
-/// The cluster routes that a policy can grant. Only an exact rule grants them, never a wildcard.
-const EXACT_ONLY_ROUTES: [&[u8]; 3] = [
+/// Routes that reveal much about all clients. Only an exact rule grants them, never a wildcard.
+const EXACT_ONLY_ROUTES: [&[u8]; 4] = [
+    routes::LOG_SEARCH.as_bytes(),
     routes::CLUSTER_STATUS.as_bytes(),
     routes::CLUSTER_BACKUP_LIST.as_bytes(),
     routes::CLUSTER_BACKUP_FETCH.as_bytes(),

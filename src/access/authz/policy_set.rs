@@ -20,6 +20,7 @@ use keswick_base::text::misplaced_secret::shorten_secret;
 use keswick_wire::audit_search::admin_of_policy;
 
 use super::replicated::{Assignment, ReplicatedPolicies};
+use super::revoked::RevokedIdentities;
 use crate::authz::policy::Policy;
 
 /// Why the configured policies are invalid. The messages match those of MinIO KES.
@@ -84,6 +85,7 @@ pub struct AssignedPolicy<'a> {
 pub struct PolicySet {
     configured: Arc<ConfiguredPolicies>,
     replicated: ReplicatedPolicies,
+    pub(super) revoked: RevokedIdentities,
 }
 
 /// The admin, policies and assignments from the configuration.
@@ -193,6 +195,7 @@ impl PolicySet {
         Ok(Self {
             configured: Arc::new(configured),
             replicated: ReplicatedPolicies::default(),
+            revoked: RevokedIdentities::default(),
         })
     }
 
@@ -253,6 +256,7 @@ impl PolicySet {
         Self {
             configured: Arc::clone(&self.configured),
             replicated,
+            revoked: self.revoked.clone(),
         }
     }
 

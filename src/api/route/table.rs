@@ -277,7 +277,6 @@ pub(crate) static ROUTES: [Route; 83] = [
     server_route(Operation::AuditLog, routes::LOG_AUDIT, NO_TIMEOUT),
     Route {
         method: "POST",
-        access: Access::Admin,
         body_bytes_max: CHANGE_BYTES_MAX,
         ..server_route(Operation::SearchAuditLog, routes::LOG_SEARCH, seconds(15))
     },

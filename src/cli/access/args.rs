@@ -47,7 +47,8 @@ pub(crate) struct GrantArgs {
     #[arg(long, value_name = "PATTERN")]
     pub(crate) kv: Vec<String>,
     /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs),
-    /// rustfs, monitor (see the status), backup (for 'kes backup') or admin
+    /// rustfs, monitor (see the status), auditor (also list keys and rights, and search the audit
+    /// log), backup (for 'kes backup') or admin
     #[arg(long, value_name = "NAME")]
     pub(crate) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default

@@ -21,7 +21,7 @@ pub(crate) enum AuditCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes audit search [options] [DIRECTORY...]",
-    after_help = "Without a directory, asks all servers of KES_SERVER, as the admin. The exit \
+    after_help = "Without a directory, asks all servers of KES_SERVER. The exit \
                   status is 1 if the logs of\n\
                   the period are incomplete. Signatures are not verified. A repeated filter \
                   means 'or'.\n\n\

@@ -259,7 +259,7 @@ async fn await_response<T>(
             "runs a release without repeated filters; search for one value at a time".to_owned()
         }
         ClientError::Api { status: 403, .. } => {
-            "only the admin may search; load 'admin.env'".to_owned()
+            "only admins and auditors may search; load 'admin.env'".to_owned()
         }
         ClientError::Connection { cause, .. } => format!("is unreachable: {cause}"),
         error => error.to_string(),

@@ -17,7 +17,11 @@ mod version;
 
 use std::io::{self, IsTerminal as _};
 
+use keswick_base::identity::Identity;
 use keswick_base::text::printable::escape_for_display;
+use keswick_client::Client;
+use keswick_deployment::access::rights::existing_identity;
+use keswick_wire::audit_search::ADMIN_POLICY;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyVersionDescription;
 
@@ -87,6 +91,11 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
 
     // For compatibility with MinIO KES, scripts get no newline at the end.
     let end = if io::stdout().is_terminal() { "\n" } else { "" };
+    let owner = if output.terminal {
+        owner_with_name(&client, &key.created_by).await
+    } else {
+        key.created_by.clone()
+    };
     output.print(&format!(
         "{:<11} {}\n{:<11} {}\n{:<11} {}\n{:<11} {}{}{end}",
         "Name",
@@ -96,9 +105,25 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
         "Date",
         time::format_in_server_zone(&key.created_at),
         "Owner",
-        escape_for_display(&key.created_by),
+        escape_for_display(&owner),
         status_text(&key) + &attributes_text(&key) + &versions_text(&key.versions),
     ))
+}
+
+/// Returns `identity`, followed by the name of its policy or admin if the user may look that up.
+async fn owner_with_name(client: &Client, identity: &str) -> String {
+    if !Identity::from(identity).is_key_hash() {
+        return identity.to_owned();
+    }
+    match existing_identity(client, identity).await {
+        // Only the configured admin is described without a policy name.
+        Ok(Some(owner)) if owner.policy.is_empty() => format!("{identity} {ADMIN_POLICY}"),
+        Ok(Some(owner)) if owner.admin => format!("{identity} {}", owner.policy),
+        Ok(Some(owner)) => format!("{identity} ({})", owner.policy),
+        Ok(None) => format!("{identity} (has no access now)"),
+        // Ignore the error: the name is only an aid.
+        Err(_) => identity.to_owned(),
+    }
 }
 
 /// Formats a table of key versions, latest first. Returns an empty string if the key was never

@@ -22,13 +22,37 @@ use super::secrets;
 /// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
 pub const SIDECAR_RULE: &str = routes::STATUS;
 
+/// The rules of [`Preset::Monitor`].
+const MONITOR_ROUTES: [&str; 6] = [
+    routes::STATUS,
+    routes::READY,
+    routes::METRICS,
+    routes::API,
+    routes::DIAGNOSE,
+    routes::CLUSTER_STATUS,
+];
+
+/// The routes that [`Preset::Auditor`] allows for every name.
+const AUDITOR_ROUTES: [&str; 7] = [
+    routes::KEY_LIST,
+    routes::KEY_DESCRIBE,
+    routes::POLICY_LIST,
+    routes::POLICY_DESCRIBE,
+    routes::POLICY_READ,
+    routes::IDENTITY_LIST,
+    routes::IDENTITY_DESCRIBE,
+];
+
+/// The routes that [`Preset::Encrypt`] lacked until release 0.10.0.
+const NEWER_ENCRYPT_ROUTES: [&str; 2] = [routes::KEY_REWRAP, routes::KEY_DESCRIBE];
+
 /// The key with which RustFS checks the health of its key server.
 pub const RUSTFS_PROBE_KEY: &str = "rustfs-internal-kms-probe";
 
 /// The kind of application, which decides what it may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Preset {
-    /// Encrypts and decrypts with existing keys.
+    /// Encrypts, decrypts and rewraps with existing keys, and describes them.
     Encrypt,
     /// MinIO or one of its forks, which also creates its keys.
     ObjectStore,
@@ -40,6 +64,9 @@ pub enum Preset {
     /// A person on call, who sees the state of the cluster, and can neither use keys nor change
     /// anything.
     Monitor,
+    /// A person who sees what [`Self::Monitor`] sees, and also which keys, policies and identities
+    /// exist, and the audit log.
+    Auditor,
     /// The job `kes backup`, which lists and fetches the encrypted snapshots.
     Backup,
     /// A named admin, who has no policy.
@@ -52,18 +79,20 @@ impl FromStr for Preset {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let preset = Self::ALL.into_iter().find(|preset| preset.name() == text);
         preset.ok_or(
-            "must be 'encrypt', 'sign', 'object-store', 'rustfs', 'monitor', 'backup' or 'admin'",
+            "must be 'encrypt', 'sign', 'object-store', 'rustfs', 'monitor', 'auditor', \
+             'backup' or 'admin'",
         )
     }
 }
 
 impl Preset {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Encrypt,
         Self::Sign,
         Self::ObjectStore,
         Self::RustFs,
         Self::Monitor,
+        Self::Auditor,
         Self::Backup,
         Self::Admin,
     ];
@@ -76,12 +105,14 @@ impl Preset {
             Self::ObjectStore => "object-store",
             Self::RustFs => "rustfs",
             Self::Monitor => "monitor",
+            Self::Auditor => "auditor",
             Self::Backup => "backup",
             Self::Admin => "admin",
         }
     }
 
     /// Returns the preset that gives exactly the rules of `policy`, or `None` for a custom policy.
+    /// A policy of `encrypt` may lack its [`newer_rules`].
     pub fn of(policy: &PolicyResponse) -> Option<Self> {
         // An object store may not create its current or its former default keys.
         let has_denials = !policy.deny.is_empty();
@@ -96,6 +127,9 @@ impl Preset {
             let mut expected = preset.allowed_paths(&keys, &secrets);
             if let Some(rule) = preset.optional_rule_in(policy) {
                 expected.0.insert(rule);
+            }
+            if *preset == Self::Encrypt && expected != policy.allow {
+                expected.0.retain(|rule| !is_newer_encrypt_rule(rule));
             }
             expected == policy.allow && (!has_denials || *preset == Self::ObjectStore)
         })
@@ -148,6 +182,8 @@ impl Preset {
                     routes::KEY_GENERATE,
                     routes::KEY_ENCRYPT,
                     routes::KEY_DECRYPT,
+                    routes::KEY_REWRAP,
+                    routes::KEY_DESCRIBE,
                 ],
                 &[],
             ),
@@ -171,16 +207,10 @@ impl Preset {
                 &[],
                 &[routes::CLUSTER_BACKUP_LIST, routes::CLUSTER_BACKUP_FETCH],
             ),
-            Self::Monitor => (
-                &[],
-                &[
-                    routes::STATUS,
-                    routes::READY,
-                    routes::METRICS,
-                    routes::API,
-                    routes::DIAGNOSE,
-                    routes::CLUSTER_STATUS,
-                ],
+            Self::Monitor => (&[], &MONITOR_ROUTES),
+            Self::Auditor => (
+                &AUDITOR_ROUTES,
+                &[&MONITOR_ROUTES[..], &[routes::LOG_SEARCH]].concat(),
             ),
             Self::ObjectStore => (
                 &[
@@ -194,6 +224,7 @@ impl Preset {
             ),
         };
 
+        let keys = if self == Self::Auditor { &["*"] } else { keys };
         let key_paths = key_routes
             .iter()
             .flat_map(|route| keys.iter().map(move |key| format!("{route}{key}")));
@@ -204,6 +235,21 @@ impl Preset {
                 .collect(),
         )
     }
+}
+
+fn is_newer_encrypt_rule(rule: &str) -> bool {
+    NEWER_ENCRYPT_ROUTES
+        .iter()
+        .any(|route| rule.starts_with(route))
+}
+
+/// Returns the rules that the preset of `policy` has gained since the policy was written.
+pub fn newer_rules(policy: &PolicyResponse) -> Vec<String> {
+    if Preset::of(policy) != Some(Preset::Encrypt) {
+        return Vec::new();
+    }
+    let current = Preset::Encrypt.allowed_paths(&keys_of(policy), &[]);
+    current.0.difference(&policy.allow.0).cloned().collect()
 }
 
 /// Returns whether the custom `policy` may be that of a MinIO: it allows data keys, and a route

@@ -221,7 +221,7 @@ fn inherit_patterns<'a>(
     kv: &mut Vec<&'a str>,
 ) {
     // These presets need neither keys nor secrets.
-    if matches!(preset, Preset::Monitor | Preset::Backup) {
+    if matches!(preset, Preset::Monitor | Preset::Auditor | Preset::Backup) {
         return;
     }
 
@@ -250,8 +250,13 @@ fn choose_rules(
     let mut rules = if has_rights_flags {
         rules_of_preset(preset, keys, kv)?
     } else {
+        let mut allow = policy.allow.clone();
+        // Writing a policy would activate its inactive rules for KV secrets, so don't update it.
+        if !policy.kv_rules_inactive {
+            allow.0.extend(preset::newer_rules(policy));
+        }
         WritePolicyRequest {
-            allow: policy.allow.clone(),
+            allow,
             deny: policy.deny.clone(),
         }
     };
@@ -341,6 +346,9 @@ fn check_patterns_fit_preset(
         Preset::Monitor if has_keys => Err(
             "the preset 'monitor' uses no keys; leave out '--keys', or choose another '--preset'",
         ),
+        Preset::Auditor if has_keys || has_secrets => {
+            Err("the preset 'auditor' uses no keys; leave out '--keys' and '--kv'")
+        }
         Preset::Backup if has_keys || has_secrets => {
             Err("the preset 'backup' uses no keys; leave out '--keys' and '--kv'")
         }

@@ -20,6 +20,7 @@ use memchr::memmem::Finder;
 use serde_json::Value;
 
 use super::LineStart;
+use crate::authz::revoked::former_policy;
 
 /// Size in bytes from which the collected matches are sent.
 const PART_BYTES: usize = 128 << 10;
@@ -80,6 +81,9 @@ pub(super) struct Matcher<'a> {
     /// Whether the query selects a client by its policy, and a record that matches otherwise has no
     /// policy name because an older release wrote it. The result may then be incomplete.
     has_unnamed_clients: bool,
+    /// Whether the query selects a client by its policy, and a denial that matches otherwise has an
+    /// identity without one.
+    has_unknown_clients: bool,
 }
 
 /// An activity that matches the query, and its count so far.
@@ -109,6 +113,7 @@ impl<'a> Matcher<'a> {
             records: Vec::new(),
             bytes: 0,
             has_unnamed_clients: false,
+            has_unknown_clients: false,
         }
     }
 
@@ -211,6 +216,9 @@ impl<'a> Matcher<'a> {
             self.has_unnamed_clients = true;
         }
 
+        let is_unknown = activity.policy.is_empty() && !activity.identity.is_empty();
+        self.has_unknown_clients |= is_unknown && activity.outcome == "denied" && !is_identity;
+
         names_client(activity, wanted)
     }
 
@@ -234,6 +242,15 @@ impl<'a> Matcher<'a> {
             records: std::mem::take(&mut self.records),
             ..SearchPart::default()
         }
+    }
+
+    /// Returns a note if denials without a policy name may belong to a wanted client.
+    pub(super) fn note(&self) -> Option<String> {
+        self.has_unknown_clients.then(|| {
+            "identities without a policy were denied too, which may have been revoked before a \
+             restart; search with '--outcome denied', and without '--client'"
+                .to_owned()
+        })
     }
 
     /// Returns why matching records may have been left out.
@@ -302,8 +319,9 @@ fn names_identity(identity: &str, wanted: &str) -> bool {
 
 /// Returns whether `wanted` selects the clients whose records name `policy`. The word `admin`
 /// selects all admins. An admin that the cluster stores under a name has the policy `(admin:NAME)`,
-/// and is also selected by `NAME`.
+/// and is also selected by `NAME`. A revoked identity is selected by its former policy.
 fn names_policy(policy: &str, wanted: &str) -> bool {
+    let policy = former_policy(policy).unwrap_or(policy);
     let admin_name = admin_of_policy(policy);
     let is_admin = policy == ADMIN_POLICY || admin_name.is_some();
     policy == wanted || admin_name == Some(wanted) || (is_admin && wanted == "admin")

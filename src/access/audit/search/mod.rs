@@ -252,6 +252,7 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
         self.send_part()?;
         let mut last = std::mem::take(&mut self.continuity).finish(head);
         last.gaps.extend(self.matcher.gap());
+        last.notes.extend(self.matcher.note());
         (self.send)(last);
         ControlFlow::Continue(())
     }

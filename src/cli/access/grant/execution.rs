@@ -111,7 +111,12 @@ impl Grant<'_> {
 
     /// Writes the policy where needed, and returns the changes.
     async fn write_policy(&self, plan: &Plan) -> Result<Vec<String>, ClientError> {
-        let changes = [&plan.rule_changes[..], &plan.default_key_changes].concat();
+        let mut changes = [&plan.rule_changes[..], &plan.default_key_changes].concat();
+        changes.extend(
+            plan.newer_rules
+                .iter()
+                .map(|rule| format!("new rule {rule}")),
+        );
         if changes.is_empty() {
             return Ok(changes);
         }
@@ -126,14 +131,7 @@ impl Grant<'_> {
                     status: 403 | 409, ..
                 },
             ) if plan.rule_changes.is_empty() => {
-                let key = plan.wanted.default_key.as_deref().unwrap_or_default();
-                let warning = format!(
-                    "this command cannot change the policy. To guard the default key, add \
-                     '{}' to its 'allow' rules, and give it these 'deny' rules:\n{}",
-                    default_key_rule(key),
-                    indented(&rules.deny.0).trim_end()
-                );
-                print_labeled_error("WARNING:", &warning);
+                warn_of_unwritten_rules(plan);
                 Ok(Vec::new())
             }
             result => result.map(|()| changes),
@@ -185,4 +183,26 @@ impl Grant<'_> {
         }
         Ok(written?)
     }
+}
+
+/// Warns of the optional rules of `plan`, which the user must add to the policy by other means.
+fn warn_of_unwritten_rules(plan: &Plan) {
+    let advice = if plan.newer_rules.is_empty() {
+        format!(
+            "To guard the default key, add '{}' to its 'allow' rules, and give it these 'deny' \
+             rules:\n{}",
+            default_key_rule(plan.wanted.default_key.as_deref().unwrap_or_default()),
+            indented(&plan.wanted.rules.deny.0)
+        )
+    } else {
+        format!(
+            "To let the application rewrap and describe its keys, add these 'allow' rules:\n{}",
+            indented(&plan.newer_rules)
+        )
+    };
+    let warning = format!(
+        "this command cannot change the policy. {}",
+        advice.trim_end()
+    );
+    print_labeled_error("WARNING:", &warning);
 }

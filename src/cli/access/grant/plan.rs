@@ -18,7 +18,7 @@ use keswick_client::ClientError;
 use keswick_deployment::access::default_keys;
 use keswick_deployment::access::overlap;
 use keswick_deployment::access::preset::{
-    SIDECAR_RULE, creation_rule, default_key_rule, recorded_default_key,
+    SIDECAR_RULE, creation_rule, default_key_rule, newer_rules, recorded_default_key,
 };
 use keswick_deployment::grant::client_kind::ClientKind;
 use keswick_deployment::grant::credentials::Credentials;
@@ -46,6 +46,9 @@ pub(super) struct Plan {
     pub(super) has_policy: bool,
     /// The changes of the policy in words. If there are none, the policy is not written.
     pub(super) rule_changes: Vec<String>,
+    /// The rules that the preset has gained since the policy was written, and that the policy gets.
+    /// They need no `--force`.
+    pub(super) newer_rules: Vec<String>,
     /// Whether the identity has the policy already.
     pub(super) is_assigned: bool,
     /// The changes that record and guard the default key in an existing policy, in words.
@@ -110,7 +113,10 @@ impl Grant<'_> {
         }
 
         let has_sidecar = credentials.sidecar.is_some();
-        let rule_changes = self.rule_changes(policy.as_ref(), &wanted.rules, has_sidecar)?;
+        let mut newer_rules = policy.as_ref().map(newer_rules).unwrap_or_default();
+        newer_rules.retain(|rule| wanted.rules.allow.0.contains(rule));
+        let rule_changes =
+            self.rule_changes(policy.as_ref(), &wanted.rules, &newer_rules, has_sidecar)?;
         let is_assigned = !credentials.is_new && self.is_assigned().await?;
         if self.args.protect && !wanted.may_be_minio() {
             return Err(usage("'--protect' needs the preset 'object-store'"));
@@ -155,6 +161,7 @@ impl Grant<'_> {
             servers,
             has_policy,
             rule_changes,
+            newer_rules,
             is_assigned,
         })
     }
@@ -297,24 +304,29 @@ impl Grant<'_> {
         Ok(wanted)
     }
 
-    /// Describes how `rules` differ from the existing `policy`. Fails if they would replace other
-    /// rules, unless `--force` is given.
+    /// Describes how `rules` differ from the existing `policy`. Leaves out the `newer_rules`.
+    /// Fails if `rules` would replace other rules, unless `--force` is given.
     fn rule_changes(
         &self,
         policy: Option<&PolicyResponse>,
         rules: &WritePolicyRequest,
+        newer_rules: &[String],
         has_sidecar: bool,
     ) -> Result<Vec<String>, Failure> {
         let Some(policy) = policy else {
             return Ok(vec!["created the policy".to_owned()]);
         };
 
-        let added_rules = rules.allow.0.difference(&policy.allow.0);
+        let added_rules = rules
+            .allow
+            .0
+            .difference(&policy.allow.0)
+            .filter(|rule| !newer_rules.contains(rule));
         let removed_rules = policy.allow.0.difference(&rules.allow.0);
         let removed_denials = policy.deny.0.difference(&rules.deny.0);
 
         let mut changes = Vec::new();
-        changes.extend(added_rules.map(|rule| format!("new rule {rule}")));
+        changes.extend(added_rules.clone().map(|rule| format!("new rule {rule}")));
         changes.extend(removed_rules.map(|rule| format!("removed rule {rule}")));
         changes.extend(removed_denials.map(|rule| format!("removed 'deny' rule {rule}")));
 
@@ -325,9 +337,7 @@ impl Grant<'_> {
         }
 
         // The rule for a sidecar's health check replaces nothing, so adding it needs no '--force'.
-        let adds_only_sidecar = has_sidecar
-            && changes.len() == 1
-            && rules.allow.0.difference(&policy.allow.0).eq([SIDECAR_RULE]);
+        let adds_only_sidecar = has_sidecar && changes.len() == 1 && added_rules.eq([SIDECAR_RULE]);
         if !changes.is_empty() && !adds_only_sidecar && !self.args.force {
             return Err(self.refused(&format!(
                 "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to \
