@@ -37,6 +37,7 @@ mod man;
 mod metric;
 mod migrate;
 mod policy;
+mod purge;
 mod reload;
 mod report;
 mod runtime;

@@ -12,7 +12,6 @@ use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription};
 
 use super::args::KeyRemoveArgs;
-use super::removed_keys::format_hours;
 use super::status::last_use_text;
 use crate::args::positional::Arguments;
 use crate::connect;
@@ -22,6 +21,7 @@ use crate::terminal::output::{Output, is_interactive_session, print_labeled_erro
 use crate::terminal::progress::each_with_progress;
 use crate::terminal::question::prompt_yes_no;
 use crate::terminal::time;
+use crate::terminal::time::format_hours;
 use crate::unchecked::OrReport as _;
 
 /// Number of days for which a key counts as recently used. Removing such a key interactively

@@ -22,9 +22,10 @@ use crate::args::ListArgs;
 use crate::args::positional::Arguments;
 use crate::default_keys::guard_purge;
 use crate::failure::{Failure, OrFailure};
+use crate::purge::{confirm_or_keep, confirm_purge, report_purge};
 use crate::terminal::output::{Output, print_note, print_stderr, report_change};
 use crate::terminal::question::{can_ask, prompt_yes_no};
-use crate::terminal::time;
+use crate::terminal::time::{self, format_hours};
 use crate::unchecked::OrReport as _;
 use crate::{connect, listing};
 
@@ -166,38 +167,6 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     )
 }
 
-/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if there is
-/// no user to ask.
-pub(crate) async fn confirm_purge(subject: &str) -> Result<bool, Failure> {
-    let question = format!("Remove {subject} for good? It cannot be restored afterwards.");
-    Ok(!can_ask() || confirm_or_keep(&question, subject).await?)
-}
-
-/// Returns whether the user confirms `question`. Otherwise reports that `subject` was kept.
-pub(super) async fn confirm_or_keep(question: &str, subject: &str) -> Result<bool, Failure> {
-    let is_confirmed = prompt_yes_no(question).await?;
-    if !is_confirmed {
-        print_stderr(&format!("Kept {subject}\n"));
-    }
-    Ok(is_confirmed)
-}
-
-/// Reports that `subject` was purged. `pending` names the nodes whose disks may still have it.
-/// `result` has the JSON fields that identify it, and is printed if `json` is set.
-pub(crate) fn report_purge(
-    json: bool,
-    subject: &str,
-    mut result: serde_json::Value,
-    pending: &[String],
-) -> Result<(), Failure> {
-    result["state"] = "purged".into();
-    result["pending"] = pending.into();
-    report_change(json, &format!("Purged {subject}"), &result)?;
-
-    report_pending_nodes(pending);
-    Ok(())
-}
-
 /// Makes the nodes erase deleted keys from their disks now, in case the key `name` is among them.
 /// Does nothing if that key is still listed as removed.
 ///
@@ -222,25 +191,6 @@ async fn erase_if_already_deleted(client: &Client, name: &str) {
              'kes cluster status' shows what is left\n",
         );
     }
-}
-
-/// Prints where purged data may remain: on the disks of `nodes`, and in earlier snapshots.
-fn report_pending_nodes(nodes: &[String]) {
-    if !nodes.is_empty() {
-        let names: Vec<_> = nodes
-            .iter()
-            .map(|name| escape_for_display(name).into_owned())
-            .collect();
-        print_stderr(&format!(
-            "The disks of these nodes may still have it: {}. They rewrite their databases as soon \
-             as they can; 'kes cluster status' tells when that is done\n",
-            names.join(", ")
-        ));
-    }
-    print_stderr(
-        "Snapshots that were saved before still have it; 'kes cluster status' names the copies on \
-         the nodes\n",
-    );
 }
 
 /// Returns the full ID of the removed key that is named `name`, and whose ID starts with `id` if
@@ -398,30 +348,9 @@ fn added_key_text(key: &DeletedKeyDescription) -> String {
     format!("is part of the current key{}", versions.collect::<String>())
 }
 
-/// Formats a number of hours for display. Exactly one day, and two or more days, are shown in whole
-/// days.
-pub(crate) fn format_hours(hours: u64) -> String {
-    match (hours / 24, hours % 24) {
-        (0, 1) => "1 hour".to_owned(),
-        (0, hours) => format!("{hours} hours"),
-        (1, 0) => "1 day".to_owned(),
-        (1, _) => format!("{hours} hours"),
-        (days, _) => format!("{days} days"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn hours_are_formatted_as_days() {
-        let texts = [0, 1, 23, 24, 30, 48, 720, 721].map(format_hours);
-        let expected = [
-            "0 hours", "1 hour", "23 hours", "1 day", "30 hours", "2 days", "30 days", "30 days",
-        ];
-        assert_eq!(texts, expected);
-    }
 
     #[test]
     fn ids_are_shortened_to_a_unique_prefix() {

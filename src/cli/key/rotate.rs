@@ -5,13 +5,13 @@ use keswick_client::Client;
 use serde_json::json;
 
 use super::args::KeyRotateArgs;
-use super::removed_keys::format_hours;
 use super::signing::note_rotations;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::Output;
 use crate::terminal::progress::each_with_progress;
+use crate::terminal::time::format_hours;
 
 pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;

@@ -4,8 +4,8 @@ use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_wire::key::{KeyDescription, KeyLastUse};
 
-use super::removed_keys::format_hours;
 use crate::terminal::time;
+use crate::terminal::time::format_hours;
 
 /// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are
 /// not set.

@@ -21,14 +21,13 @@ use serde_json::json;
 
 use super::args::KeyVersionCommand;
 use super::args::{KeyVersionChangeArgs, KeyVersionPurgeArgs, KeyVersionRestoreArgs};
-use super::removed_keys::{
-    RESTART_ADVICE, confirm_or_keep, confirm_purge, report_purge, resolve_deleted_key_id,
-};
+use super::removed_keys::{RESTART_ADVICE, resolve_deleted_key_id};
 use super::signing::is_signing_key;
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
 use crate::default_keys::{guard, guard_purge};
 use crate::failure::{Failure, OrFailure};
+use crate::purge::{confirm_or_keep, confirm_purge, report_purge};
 use crate::terminal::output::{
     is_interactive_session, print_labeled_error, print_note, report_change,
 };

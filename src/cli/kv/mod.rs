@@ -18,8 +18,9 @@ use self::args::{KvCommand, KvListArgs, KvPurgeArgs, KvTargetArgs};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
-use crate::key::removed_keys::{confirm_purge, format_hours, report_purge};
+use crate::purge::{confirm_purge, report_purge};
 use crate::terminal::output::{Output, print_labeled_error, print_note, report_change};
+use crate::terminal::time::format_hours;
 use crate::terminal::time::format_in_server_zone;
 
 /// Runs a command under `kes kv`.

@@ -76,11 +76,32 @@ fn format_in_zone(rfc3339: &str, zone: TimeZone) -> String {
     }
 }
 
+/// Formats a number of hours for display. Exactly one day, and two or more days, are shown in whole
+/// days.
+pub(crate) fn format_hours(hours: u64) -> String {
+    match (hours / 24, hours % 24) {
+        (0, 1) => "1 hour".to_owned(),
+        (0, hours) => format!("{hours} hours"),
+        (1, 0) => "1 day".to_owned(),
+        (1, _) => format!("{hours} hours"),
+        (days, _) => format!("{days} days"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const TIME: &str = "2026-11-22T01:02:15.765870131+02:00";
+
+    #[test]
+    fn hours_are_formatted_as_days() {
+        let texts = [0, 1, 23, 24, 30, 48, 720, 721].map(format_hours);
+        let expected = [
+            "0 hours", "1 hour", "23 hours", "1 day", "30 hours", "2 days", "30 days", "30 days",
+        ];
+        assert_eq!(texts, expected);
+    }
 
     #[test]
     fn times_have_no_zone_and_no_fraction() {
