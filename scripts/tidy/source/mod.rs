@@ -1,6 +1,7 @@
 //! Checks the rules for Rust files: layers within a crate, file headers, clocks, portability, hot paths, and test
 //! hygiene.
 
+mod layers;
 mod places;
 mod tests;
 mod visitor;
@@ -31,8 +32,8 @@ struct Source {
     /// Number of enclosing items that are test code.
     test_depth: usize,
     hot: bool,
-    /// Direct children of this file's top-level module that its non-test code imports.
-    siblings: BTreeSet<String>,
+    /// Paths into the other top-level modules of this file's crate that its non-test code uses.
+    siblings: BTreeSet<Vec<String>>,
     violations: Vec<String>,
 }
 
@@ -208,16 +209,15 @@ impl Source {
         }
     }
 
-    /// Returns the direct child of this file's top-level module that a path refers to, unless that child contains this
-    /// file.
-    fn sibling(&self, segments: &[String]) -> Option<String> {
+    /// Returns a path as seen from the root of this file's crate, if it leads out of the file's top-level module.
+    fn sibling(&self, segments: &[String]) -> Option<Vec<String>> {
         let climbed = segments.iter().take_while(|name| *name == "super").count();
-        let target = match segments {
-            [first, target, ..] if first == "crate" => target,
-            _ if climbed > 0 && climbed + 1 == self.module.len() => segments.get(climbed)?,
+        let path = match segments {
+            [first, rest @ ..] if first == "crate" => rest,
+            _ if climbed > 0 && climbed + 1 == self.module.len() => &segments[climbed..],
             _ => return None,
         };
-        (Some(target) != self.module.get(1)).then(|| target.clone())
+        (Some(path.first()?) != self.module.get(1)).then(|| path.to_vec())
     }
 
     fn check_test_folder(&mut self, segments: &[String], span: Span) {

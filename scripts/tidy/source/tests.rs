@@ -1,11 +1,8 @@
 //! Applies the rules for Rust files to the source tree, and to examples that break them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use syn::visit::Visit as _;
-
-use super::{Source, inspect};
+use super::inspect;
 use crate::{files_with, proto_digest};
 
 #[test]
@@ -36,43 +33,6 @@ fn the_source_tree_keeps_its_rules() {
         violations.len(),
         violations.join("\n")
     );
-}
-
-#[test]
-fn the_files_of_the_api_form_no_cycle_and_only_one_imports_the_front_ends() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut files = Vec::new();
-    files_with(&["rs"], &root.join("src/api"), &mut files);
-
-    let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
-    for file in files {
-        let text = std::fs::read_to_string(&file).expect("source");
-        let path = file.strip_prefix(root).expect("below the root");
-        let mut source = Source::new(&path.to_string_lossy(), &text);
-        source.visit_file(&syn::parse_file(&text).expect("Rust"));
-        if let Some(name) = source.module.get(1).filter(|name| *name != "tests") {
-            imports
-                .entry(name.clone())
-                .or_default()
-                .extend(source.siblings);
-        }
-    }
-
-    for front_end in ["aws", "kes", "transit"] {
-        let users: Vec<_> = imports
-            .iter()
-            .filter(|(_, used)| used.contains(front_end))
-            .map(|(name, _)| name)
-            .collect();
-        assert_eq!(users, ["front_ends"], "{front_end}");
-    }
-
-    // Repeatedly remove files that import none of the remaining files. Only cycles, and files that import them, remain.
-    for _ in 0..imports.len() {
-        let left: BTreeSet<String> = imports.keys().cloned().collect();
-        imports.retain(|_, used| !used.is_disjoint(&left));
-    }
-    assert!(imports.is_empty(), "a cycle is among: {imports:#?}");
 }
 
 #[test]
