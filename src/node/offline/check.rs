@@ -23,12 +23,13 @@ use crate::audit_log::LogReadiness;
 use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
 use crate::keystore::{MIGRATE_FROM, open};
+use crate::listen::listen_address;
 use crate::secrets::root_key_file::{plain_copy_warning, read_protections};
 use crate::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use crate::startup::prepare::{NonKeystoreConfig, key_creation_settings};
 use crate::tls::TlsSettings;
 use crate::writable::{check_created_directory, check_directory};
-use crate::{audit_log, export, listen_address, routes};
+use crate::{audit_log, export, routes};
 
 /// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";
