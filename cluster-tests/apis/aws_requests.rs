@@ -120,7 +120,7 @@ async fn rejections_name_their_cause() {
         400,
     )
     .await;
-    server.until_logged(&["add '/v1/key/create/*'"]);
+    server.until_logged(&["no rule for '/v1/key/create/*'"]);
 }
 
 /// SeaweedFS compares the ARN that it got at a write with that of a `Decrypt` without a key ID.

@@ -195,7 +195,7 @@ async fn hashes_and_random_bytes_have_their_own_policy_paths() {
             .status,
         403
     );
-    server.until_logged(&["add '/v1/hash' to its 'allow'"]);
+    server.until_logged(&["no rule for '/v1/hash'"]);
     assert!(
         !server.stderr().contains("policy 'app': "),
         "{}",

@@ -156,8 +156,7 @@ async fn a_denied_request_is_logged_once_with_the_missing_permission() {
     };
     for part in [
         "level=WARN",
-        "policy 'my-app' has no rule for this path",
-        "add '/v1/key/create/one' to its 'allow'",
+        "policy 'my-app' has no rule for '/v1/key/create/one'",
         &format!("req.identity={}", identity("app")),
     ] {
         assert!(line.contains(part), "{part}: {line}");

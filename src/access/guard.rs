@@ -61,7 +61,7 @@ struct DenialReason<'a> {
 }
 
 impl DenialReason<'_> {
-    /// Makes the message advise the operator to allow `rule`, instead of the denied path. For
+    /// Makes the message name the missing `rule`, instead of the denied path. For
     /// example, AWS `CreateKey` picks a random key name, which only `/v1/key/create/*` can allow.
     fn suggest_rule(&mut self, rule: &'static str) {
         if let AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. } =

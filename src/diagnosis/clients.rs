@@ -61,20 +61,20 @@ fn merge(node_problems: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
         .map(|problem| problem.count)
         .fold(0, u64::saturating_add);
 
-    let times = match count {
-        1 => "once,".to_owned(),
-        _ => format!("{count} times, last"),
+    let (age, ip) = (display_seconds(latest.age), &latest.ip);
+    let occurrences = match (count, latest.kind) {
+        (1, _) => format!("once, {age} ago from {ip}"),
+        // The message names one path, but the count includes all denials of the client.
+        (_, Kind::Denied) => {
+            format!("{age} ago from {ip}; the client was denied {count} times, for any path")
+        }
+        _ => format!("{count} times, last {age} ago from {ip}"),
     };
     let context = match latest.kind {
         Kind::Handshake | Kind::RejectedCertificate => "TLS handshake failed: ",
         _ => "",
     };
-    let message = format!(
-        "{context}{} ({times} {} ago from {})",
-        latest.message,
-        display_seconds(latest.age),
-        latest.ip
-    );
+    let message = format!("{context}{} ({occurrences})", latest.message);
 
     let finding = Finding {
         client: Some(latest.client.clone()),
@@ -158,8 +158,8 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
              see 'KesRequestsDenied' in repair/alerts.md"
         }
         Kind::Denied => {
-            "grant the right and then restart object stores, or stop the client; \
-             see 'KesRequestsDenied' in repair/alerts.md"
+            "find out whether the client is meant to do this. If not, correct or stop it, and \
+             change no policy. If so, see 'KesRequestsDenied' in repair/alerts.md"
         }
         Kind::RejectedCertificate | Kind::ExpiredCertificate => {
             "renew the client's certificate with the same private key, which keeps its identity"

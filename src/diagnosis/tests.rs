@@ -287,6 +287,22 @@ fn a_single_mistake_of_a_client_or_a_past_problem_is_a_note() {
 }
 
 #[test]
+fn a_denial_is_counted_for_its_client_and_not_taken_for_a_missing_rule() {
+    let mut node = healthy("a");
+    node.clients.push(ClientProblemSummary {
+        kind: ClientProblemKind::Denied,
+        client: "billing".to_owned(),
+        count: 5,
+        ..ClientProblemSummary::default()
+    });
+    let others = ["b", "c"].map(|name| (name, Some(healthy(name))));
+
+    let denial = &findings_of([survey(node, others)])[0];
+    assert!(denial.message.contains("denied 5 times, for any path"));
+    assert!(denial.action.contains("change no policy"));
+}
+
+#[test]
 fn the_wrong_clock_is_named_even_if_its_node_responds() {
     let wrong = NodeReport {
         time: Some(NOW + 10_800),

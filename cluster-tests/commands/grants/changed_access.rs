@@ -84,7 +84,7 @@ fn a_person_on_call_sees_the_cluster_and_changes_nothing() {
         );
     }
     server.until_logged(&["the client is not the admin"]);
-    assert!(!server.stderr().contains("add '/v1/cluster/"));
+    assert!(!server.stderr().contains("no rule for '/v1/cluster/"));
 
     cluster.succeeds(r#"echo '{"allow":["/*","/v1/cluster/*","/v1/cluster/status*"]}' | kes policy create --force ops -"#);
     let denied = finish(Terminal::spawn(

@@ -35,14 +35,13 @@ pub struct Permit {
     is_from_cluster: bool,
 }
 
-/// Why a request was denied, with advice for the operator. The client only learns that it was
-/// denied.
+/// Why a request was denied, for the operator. The texts give no advice, because a denial may be
+/// intended. The client only learns that it was denied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AccessDenied<'a> {
     /// The identity has no policy and is not the admin.
     #[error(
-        "access denied: this identity has no policy; add it to 'identities' of one that allows \
-         '{}'", redact_name(.path)
+        "access denied: this identity has no policy, and so no rule for '{}'", redact_name(.path)
     )]
     UnknownIdentity {
         /// The requested path.
@@ -54,8 +53,7 @@ pub enum AccessDenied<'a> {
     RoleWithoutPolicy,
     /// No rule of the policy allows the path.
     #[error(
-        "access denied: policy '{policy}' has no rule for this path; to allow it, add '{}' to \
-         its 'allow'", redact_name(.path)
+        "access denied: policy '{policy}' has no rule for '{}'", redact_name(.path)
     )]
     NoRule {
         /// Name of the policy.
@@ -324,8 +322,7 @@ mod tests {
             (
                 "app",
                 "/v1/key/generate/other",
-                "access denied: policy 'my-app' has no rule for this path; to allow it, add \
-                 '/v1/key/generate/other' to its 'allow'",
+                "access denied: policy 'my-app' has no rule for '/v1/key/generate/other'",
             ),
             (
                 "app",
@@ -336,8 +333,7 @@ mod tests {
             (
                 "other",
                 "/v1/status",
-                "access denied: this identity has no policy; add it to 'identities' of one that \
-                 allows '/v1/status'",
+                "access denied: this identity has no policy, and so no rule for '/v1/status'",
             ),
         ] {
             assert_eq!(
