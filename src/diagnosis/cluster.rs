@@ -226,6 +226,7 @@ fn leader_changes(observations: &Observations<'_>) -> Option<Finding> {
                   repair/alerts.md";
     Some(
         Finding::new(severity, "leader_changes", message, action)
+            .routine()
             .on(former_leaders.iter().map(String::as_str)),
     )
 }

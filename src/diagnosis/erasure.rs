@@ -18,12 +18,15 @@ fn scheduled_erasure(observations: &Observations<'_>) -> Option<Finding> {
         .filter_map(|(_, facts)| facts.secrets.as_ref()?.erasure_in_hours)
         .min()?;
 
-    Some(Finding::new(
-        Note,
-        "erasure_scheduled",
-        format!("deleted or expired keys stay in the members' databases for up to {hours} h"),
-        "to erase them now, run 'kes cluster erase'",
-    ))
+    Some(
+        Finding::new(
+            Note,
+            "erasure_scheduled",
+            format!("deleted or expired keys stay in the members' databases for up to {hours} h"),
+            "to erase them now, run 'kes cluster erase'",
+        )
+        .routine(),
+    )
 }
 
 /// Reports the members that have yet to erase *old records* from their disk: those of purged keys,
@@ -59,7 +62,9 @@ fn other_copies(observations: &Observations<'_>) -> Vec<Finding> {
                 facts.other_copies.join(", ")
             );
             let action = "see 'Remove a key for good' in use/keys.md before you delete such a copy";
-            Finding::new(Note, "other_copies", message, action).on([name])
+            Finding::new(Note, "other_copies", message, action)
+                .routine()
+                .on([name])
         })
         .collect()
 }

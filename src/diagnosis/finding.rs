@@ -13,7 +13,7 @@ pub enum Severity {
     Critical,
     /// An operator should act.
     Warning,
-    /// No action is required.
+    /// Nothing is urgent, and the diagnosis passes.
     Note,
 }
 
@@ -29,9 +29,9 @@ impl Severity {
 }
 
 /// All findings and the verdict, in the form of the JSON output.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub struct Diagnosis {
-    /// Whether no action is required.
+    /// Whether the diagnosis has passed.
     pub ok: bool,
     /// The findings, most urgent first.
     pub findings: Vec<Finding>,
@@ -46,6 +46,11 @@ impl Diagnosis {
             ok: findings.iter().all(is_note),
             findings,
         }
+    }
+
+    /// Removes the notes that are [routine](Finding::is_routine).
+    pub fn remove_routine_notes(&mut self) {
+        self.findings.retain(|finding| !finding.is_routine);
     }
 }
 
@@ -76,6 +81,9 @@ pub struct Finding {
     pub message: String,
     /// The next step, or the section of the manual that describes it.
     pub action: Cow<'static, str>,
+    /// Whether this is a note that needs no action, and that the user has to ask for.
+    #[serde(skip)]
+    pub is_routine: bool,
 }
 
 /// One version of an object in a store.
@@ -105,6 +113,20 @@ impl Finding {
             objects: Vec::new(),
             message: message.into(),
             action: action.into(),
+            is_routine: false,
+        }
+    }
+
+    /// Marks the finding as [routine](Self::is_routine) if it is a note.
+    pub(crate) fn routine(self) -> Self {
+        self.routine_if(true)
+    }
+
+    /// Applies [`Self::routine`] if `needs_no_action` is set.
+    pub(crate) fn routine_if(self, needs_no_action: bool) -> Self {
+        Self {
+            is_routine: needs_no_action && self.severity == Severity::Note,
+            ..self
         }
     }
 

@@ -81,7 +81,8 @@ fn audit_reach(observations: &Observations<'_>) -> Option<Finding> {
         oldest_records.join(", ")
     );
     let action = "see 'How long records are kept' in operate/audit.md";
-    (!oldest_records.is_empty()).then(|| Finding::new(Note, "audit_reach", message, action))
+    (!oldest_records.is_empty())
+        .then(|| Finding::new(Note, "audit_reach", message, action).routine())
 }
 
 fn lost_directory(report: &NodeReport) -> Option<Finding> {
@@ -322,7 +323,7 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
 
     let action = "if that was not intended, read the end of its previous log; see 'Exit codes' in \
                   operate/server.md";
-    Some(Finding::new(severity, code, message, action))
+    Some(Finding::new(severity, code, message, action).routine_if(!history.crashed))
 }
 
 fn node_certificate(report: &NodeReport) -> Option<Finding> {

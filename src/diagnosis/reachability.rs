@@ -268,7 +268,8 @@ fn unreachable_member(
         }
         AbsenceCause::Stopped => return Some(stopped_member(member)),
         AbsenceCause::Other => {
-            "check the machine and the network; if the node runs, include its address in --server"
+            "check the machine and the network; if the node runs, include its address in --server. \
+             If the machine is lost, see 'Replace a member' in operate/members.md"
         }
     };
 
@@ -419,7 +420,9 @@ fn quorum(observations: &Observations<'_>) -> Option<Finding> {
         0 => format!("{count}; the cluster survives no further failure"),
         _ => format!("{count}; the cluster survives the failure of {spare_voters}"),
     };
-    Some(Finding::new(severity, "failure_tolerance", message, action).on(missing))
+    // Two voters survive no failure, although they suggest that they do.
+    let finding = Finding::new(severity, "failure_tolerance", message, action);
+    Some(finding.routine_if(total != 2).on(missing))
 }
 
 /// Returns the advice for the most specific known cause of a lost quorum.

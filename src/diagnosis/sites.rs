@@ -63,7 +63,7 @@ fn lagging_sites(observations: &Observations<'_>) -> Vec<Finding> {
             let message = format!("site {site} is {}", lag.describe());
             let action =
                 "a takeover would lack these changes; see 'KesSiteLagging' in repair/alerts.md";
-            Finding::new(severity, "site_lags", message, action)
+            Finding::new(severity, "site_lags", message, action).routine()
         })
         .collect()
 }

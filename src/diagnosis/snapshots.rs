@@ -19,6 +19,10 @@ use crate::observations::Observations;
 /// `KesSnapshotTooOld`.
 const GRACE_SECONDS: u64 = 15 * 60;
 
+/// Action for a cluster whose backup has no known problem.
+const KEEP_COPIES: &str = "keep copies of the snapshots and of the root key in other places; 'kes \
+                           cluster snapshot ls' lists the files";
+
 /// Number of snapshots in a bucket from which a warning is reported. Each snapshot consists of up
 /// to three objects, and a listing of the bucket is limited to 100,000 objects.
 const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
@@ -309,16 +313,15 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
              check its exit code",
         )
     } else {
-        (
-            Note,
-            "keep copies of the snapshots and of the root key in other places; 'kes cluster \
-             snapshot ls' lists the files",
-        )
+        (Note, KEEP_COPIES)
     };
+
+    let has_copy = backup.is_in_bucket || job.is_some_and(|job| !job.is_overdue);
+    let needs_no_action = has_copy && action == KEEP_COPIES;
 
     let job = job.map(|job| format!("; {job}")).unwrap_or_default();
     let message = format!("{backup}; {age}{job}{}", download.unwrap_or_default());
-    Some(Finding::new(severity, "snapshot_age", message, action))
+    Some(Finding::new(severity, "snapshot_age", message, action).routine_if(needs_no_action))
 }
 
 /// Returns whether a member's latest snapshot is older than two intervals plus [`GRACE_SECONDS`].

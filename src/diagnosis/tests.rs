@@ -303,6 +303,23 @@ fn a_denial_is_counted_for_its_client_and_not_taken_for_a_missing_rule() {
 }
 
 #[test]
+fn a_missing_backup_and_a_failed_voter_are_not_routine() {
+    let shown = |third: Option<NodeReport>| {
+        let survey = survey(healthy("a"), [("b", Some(healthy("b"))), ("c", third)]);
+        let responses = [("address".to_owned(), Ok(survey))];
+        let mut diagnosis = crate::Diagnosis::new(diagnose(&Observations::new(&responses, NOW)));
+        diagnosis.remove_routine_notes();
+        diagnosis.findings
+    };
+
+    assert_eq!(codes(&shown(Some(healthy("c")))), [(Note, "snapshot_age")]);
+
+    let findings = shown(None);
+    assert!(findings[0].action.contains("Replace a member"));
+    assert!(codes(&findings).contains(&(Note, "failure_tolerance")));
+}
+
+#[test]
 fn the_wrong_clock_is_named_even_if_its_node_responds() {
     let wrong = NodeReport {
         time: Some(NOW + 10_800),

@@ -211,5 +211,11 @@ fn retention_is_a_gap_only_for_an_older_period_or_an_empty_result() {
         "kes audit search --key k --operation policy",
         "cannot match",
     );
-    cluster.until_printed("kes diagnose", "the audit log reaches back to 2");
+    cluster.until_printed("kes diagnose --notes", "the audit log reaches back to 2");
+    assert!(
+        cluster
+            .output("kes diagnose --json")
+            .contains("audit_reach")
+    );
+    assert!(!cluster.output("kes diagnose").contains("reaches back"));
 }

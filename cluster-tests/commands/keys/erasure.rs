@@ -180,7 +180,7 @@ fn a_key_that_is_deleted_at_once_stays_only_in_named_places() {
     let mut servers = start(&cluster, 3, "0s");
     let scanner = Scanner::new(&cluster);
     cluster.succeeds("kes key create gone; kes key rm gone; kes cluster transfer-leadership node1");
-    cluster.until_printed("kes diagnose", "stay in the members' databases");
+    cluster.until_printed("kes diagnose --notes", "stay in the members' databases");
 
     servers[2].kill();
     cluster.succeeds(r#"cd "$1/node3"; cp -a data data.old; cp -a data/db data/before-recovery"#);
@@ -193,7 +193,7 @@ fn a_key_that_is_deleted_at_once_stays_only_in_named_places() {
     let copies = ["node3/data.old", "node3/data/before-recovery"];
     for copy in copies {
         cluster.until_printed("kes cluster status", copy);
-        cluster.until_printed("kes diagnose", copy);
+        cluster.until_printed("kes diagnose --notes", copy);
     }
     wait_for("only named copies", WAIT_TIMEOUT, || {
         let found = scanner.files_with("gone");

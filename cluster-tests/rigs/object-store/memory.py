@@ -87,7 +87,7 @@ class LimitedCluster:
 
     def until_saved(self) -> None:
         """Waits until a node has read back a scheduled snapshot with all keys, and no node is busy with one."""
-        self.until("a backup", lambda: "without a snapshot: 0" in attempt("kes diagnose").stdout)
+        self.until("a backup", lambda: "without a snapshot: 0" in attempt("kes diagnose --notes").stdout)
         self.until("idle nodes", lambda: not any(map(reads_or_writes_snapshot, self.machines)))
 
     def until_ready(self) -> None:

@@ -23,6 +23,9 @@ use crate::args::flags::{ColorFlag, ConnectionFlags, DirectoryFlag};
                   $ kes diagnose --store myminio --all-objects --resume scan.progress"
 )]
 pub(crate) struct DiagnoseArgs {
+    /// Also print the notes that need no action
+    #[arg(long)]
+    pub(crate) notes: bool,
     /// Also write a new tar archive for a support request, without secrets
     #[arg(long, value_name = "FILE")]
     pub(crate) bundle: Option<PathBuf>,

@@ -64,7 +64,11 @@ fn report(
     if args.json {
         output.print_json(diagnosis, /* may_indent */ true)?;
     } else {
-        output.print(&diagnosis_text(diagnosis, &output))?;
+        let mut shown = diagnosis.clone();
+        if !args.notes {
+            shown.remove_routine_notes();
+        }
+        output.print(&diagnosis_text(&shown, &output))?;
     }
 
     if args.sidecar.is_some() && !args.json {
