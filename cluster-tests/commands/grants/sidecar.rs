@@ -250,6 +250,21 @@ fn a_sidecar_names_a_node_that_it_does_not_use_and_cannot_reach() {
 }
 
 #[test]
+fn the_diagnosis_of_the_cluster_finds_a_sidecar_with_a_former_node() {
+    let (cluster, _node) = NewCluster::running();
+    let grant = "kes access grant app --keys 'app*' --sidecar";
+    cluster.succeeds(&format!(
+        "{grant} --endpoints $KES_SERVER,https://127.0.0.1:1"
+    ));
+
+    let problem = "warning   the sidecar in 'app-access' lists https://127.0.0.1:1, which is not";
+    cluster.until_printed("kes diagnose", problem);
+
+    cluster.succeeds(&format!("{grant} --endpoints $KES_SERVER"));
+    assert!(!cluster.output("kes diagnose").contains("app-access"));
+}
+
+#[test]
 fn a_sidecar_keeps_its_identity_when_its_files_are_replaced() {
     let (cluster, _node) = NewCluster::running();
     let sidecar = start_sidecar(&cluster, "");

@@ -14,6 +14,7 @@ use keswick_client::Client;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_deployment::directory::comparison::Comparison;
+use keswick_deployment::grant::outdated_sidecars;
 use keswick_deployment::survey::survey_failure;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::{Diagnosis, Finding, Observations, Severity, SurveyFailure, diagnose};
@@ -114,11 +115,22 @@ fn trusted_certificate_facts(now: i64) -> Option<CertificateFacts> {
     ))
 }
 
-/// Returns how the directory of `kes init` differs from the running cluster.
+/// Returns how the directory of `kes init`, and the sidecars beside it, differ from the cluster.
 async fn compare_with_cluster(init_directory: &Path, client: &Client) -> Vec<Finding> {
     match Comparison::with_client(init_directory, client).await {
-        // `comparison` is `None` if the directory belongs to another cluster.
-        Ok(comparison) => comparison.iter().flat_map(Comparison::findings).collect(),
+        // The directory belongs to another cluster.
+        Ok(None) => Vec::new(),
+        Ok(Some(comparison)) => {
+            let mut findings: Vec<_> = comparison.findings().collect();
+            // An outdated directory can't show which nodes a sidecar should have.
+            if findings
+                .iter()
+                .all(|finding| finding.severity == Severity::Note)
+            {
+                findings.extend(outdated_sidecars::findings(init_directory));
+            }
+            findings
+        }
         Err(reason) => {
             let question = format!("whether '{}' fits the cluster", init_directory.display());
             vec![incomplete_check(&Unchecked::Unfinished(reason), &question)]

@@ -6,6 +6,7 @@
 
 pub mod client_kind;
 pub mod credentials;
+pub mod outdated_sidecars;
 pub mod sidecar;
 pub mod trust;
 pub mod variable_files;
