@@ -122,12 +122,7 @@ fn check_read_objects(report: &StoreReport, bucket: &BucketScan) -> Outcome {
 
     let states = bucket.groups.iter().map(|(state, group)| {
         let outcome = match state {
-            ObjectState::Plain => {
-                let message = format!("plain text in {}", describe_share(group));
-                let action = "copy them onto themselves, and delete plain old versions once you no \
-                              longer need them; see 'Encrypt old objects' in deploy/minio.md";
-                Outcome::failed(Finding::new(Critical, "plain_objects", message, action))
-            }
+            ObjectState::Plain => return check_plain_objects(bucket, describe_share),
             ObjectState::Unreadable { key, cause } => {
                 let message = format!("cannot read {}: {cause}", describe_share(group));
                 unreadable_failure(report, key.as_deref(), message)
@@ -151,6 +146,35 @@ fn check_read_objects(report: &StoreReport, bucket: &BucketScan) -> Outcome {
         with_examples(&bucket.unreplicated, Outcome::failed(finding))
     });
     states.chain(unreplicated).collect()
+}
+
+/// Reports the plain objects of `bucket`. Those from before the default key show no fault, and may
+/// have to stay as they are.
+fn check_plain_objects(
+    bucket: &BucketScan,
+    describe_share: impl Fn(&ObjectGroup) -> String,
+) -> Outcome {
+    let action = "copy them onto themselves, or to a new bucket if this one has an object lock; \
+                  see 'Encrypt old objects' in deploy/minio.md";
+    let message = |group| format!("plain text in {}", describe_share(group));
+    let BucketScan {
+        new_plain,
+        old_plain,
+        ..
+    } = bucket;
+
+    let failure = (new_plain.count > 0).then(|| {
+        let finding = Finding::new(Critical, "plain_objects", message(new_plain), action);
+        with_examples(new_plain, Outcome::failed(finding))
+    });
+    let note = (old_plain.count > 0).then(|| {
+        let message = format!("{}, from before the default key", message(old_plain));
+        with_examples(
+            old_plain,
+            Outcome::passed().with_note("plain_objects", message, action),
+        )
+    });
+    failure.into_iter().chain(note).collect()
 }
 
 /// Returns the failure for unreadable objects, with advice on repairing their `key`. If the key is
@@ -241,7 +265,42 @@ fn counted(count: u64, noun: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::clock::Timestamp;
+
     use super::*;
+    use crate::counts::Problem;
+
+    #[test]
+    fn only_a_plain_object_from_before_the_default_key_passes() {
+        let key = Timestamp::parse_rfc3339("2026-06-01T00:00:00Z");
+        let (old, new) = ("2026-05-31T23:59:59.999Z", "2026-06-01T00:00:00.000Z");
+        let critical_objects = |uploads: &[&str], key_created_at| {
+            let mut bucket = BucketScan {
+                has_ended: true,
+                ..BucketScan::default()
+            };
+            for &time in uploads {
+                let problem = Problem {
+                    name: time.to_owned(),
+                    version: None,
+                    modified: time.to_owned(),
+                    reading: ObjectState::Plain.into(),
+                };
+                bucket.add_problem(&problem, key_created_at);
+            }
+            let mut report = StoreReport::of_healthy_minio();
+            report.buckets.push(bucket);
+            let objects = report
+                .problems()
+                .into_iter()
+                .flat_map(|finding| finding.objects);
+            objects.map(|object| object.name).collect::<Vec<_>>()
+        };
+
+        assert!(critical_objects(&[old], key).is_empty());
+        assert_eq!(critical_objects(&[old, new, ""], key), [new, ""]);
+        assert_eq!(critical_objects(&[old], None), [old]);
+    }
 
     #[test]
     fn the_advised_rule_keeps_the_etags_of_a_bucket_with_sse_s3() {

@@ -108,7 +108,17 @@ impl<'a> StoreCheck<'a> {
             FormerKeys::default()
         };
 
-        let scanner = Scanner::new(&store, &settings, &scope.prefix, options, problem_file);
+        let key_created_at = settings
+            .default_key()
+            .and_then(|name| cluster_keys.get(name)?.first_created_at());
+        let scanner = Scanner::new(
+            &store,
+            &settings,
+            &scope.prefix,
+            key_created_at,
+            options,
+            problem_file,
+        );
         let mut journal = options.resume.map(Journal::open).transpose()?;
         let header = scan_header(&store, &scope, &cluster_keys, options);
         // Pass the results of earlier runs to the scanner. `continued_from` is the time at which the

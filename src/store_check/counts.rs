@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use keswick_base::clock::Timestamp;
 use keswick_diagnosis::AffectedObject;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,9 @@ const OTHERS: &str = "(others)";
 pub(crate) struct Problem {
     pub(crate) name: String,
     pub(crate) version: Option<String>,
+    /// Time of the upload in RFC 3339 format, or empty if it is unknown.
+    #[serde(default)]
+    pub(crate) modified: String,
     pub(crate) reading: ObjectReading,
 }
 
@@ -40,6 +44,10 @@ pub(crate) struct BucketScan {
     pub(crate) groups: BTreeMap<ObjectState, ObjectGroup>,
     /// The objects that the store has failed to replicate. They are also in `groups`.
     pub(crate) unreplicated: ObjectGroup,
+    /// The plain objects that are older than the store's default key. They are also in `groups`.
+    pub(crate) old_plain: ObjectGroup,
+    /// The other plain objects, which the store could have encrypted. They are also in `groups`.
+    pub(crate) new_plain: ObjectGroup,
     /// Position in the listing from which a resumed scan continues.
     pub(crate) start: Option<PageMarker>,
     /// Why the work on this bucket has ended early, if it has.
@@ -93,8 +101,15 @@ impl BucketScan {
     }
 
     /// Counts an object with a problem, and keeps its name if its group needs another example.
-    pub(crate) fn add_problem(&mut self, problem: &Problem) {
+    /// `key_created_at` is the creation time of the store's default key, if it is known.
+    pub(crate) fn add_problem(&mut self, problem: &Problem, key_created_at: Option<Timestamp>) {
         self.group(&problem.reading.state).add(problem);
+        if problem.reading.state == ObjectState::Plain {
+            match (Timestamp::parse_rfc3339(&problem.modified), key_created_at) {
+                (Some(upload), Some(creation)) if upload < creation => self.old_plain.add(problem),
+                _ => self.new_plain.add(problem),
+            }
+        }
         if problem.reading.has_failed_replication {
             self.unreplicated.add(problem);
         }

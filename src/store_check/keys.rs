@@ -37,6 +37,8 @@ pub(crate) struct ClusterKey {
     /// order matters, because a move of the keys to another keystore also leaves a removed key.
     /// That one is only a copy of the current key, and was removed after its creation.
     pub(crate) is_recreated: bool,
+    /// Whether the cluster has confirmed that it has no restorable removed key of this name.
+    lacks_removed_key: bool,
     /// Versions for which the cluster has recently refused requests, as far as it reports them.
     refused_versions: BTreeSet<u32>,
 }
@@ -71,8 +73,13 @@ pub(crate) async fn look_up(
     let Ok(()) = describe_each(client, &valid, KEYSTORE_RATE, add_current).await;
 
     let add_removed = async |name, removed: Result<Vec<_>, ClientError>| {
-        // Ignore an error of the listing: it only makes the advice less specific.
-        if let (Some(key), Ok(removed)) = (keys.get_mut(name), removed) {
+        let removed = match removed {
+            // The server or its keystore keeps no removed keys.
+            Err(error) if matches!(error.status(), Some(404 | 501)) => Some(Vec::new()),
+            // Ignore any other error: it only makes the findings less specific.
+            removed => removed.ok(),
+        };
+        if let (Some(key), Some(removed)) = (keys.get_mut(name), removed) {
             key.add_removed(name, &removed);
         }
         Ok::<_, !>(())
@@ -124,6 +131,7 @@ impl ClusterKey {
             current,
             has_removed_key: false,
             is_recreated: false,
+            lacks_removed_key: false,
             refused_versions: BTreeSet::new(),
         }
     }
@@ -142,9 +150,24 @@ impl ClusterKey {
             .min();
 
         self.has_removed_key = first_removal.is_some();
+        self.lacks_removed_key = first_removal.is_none();
         if let (Some(removal), Ok(Some(key))) = (first_removal, &self.current) {
             self.is_recreated = removal <= seconds(&key.created_at);
         }
+    }
+
+    /// Returns when the first known key of this name was created. Returns `None` if that is
+    /// unknown, as it is for a removed key until that is added to the current key.
+    pub(crate) fn first_created_at(&self) -> Option<Timestamp> {
+        let key = self.current.as_ref().ok()?.as_ref()?;
+        let first = key
+            .versions
+            .iter()
+            .map(|version| &version.created_at)
+            .chain([&key.created_at])
+            .map(|time| Timestamp::parse_rfc3339(time))
+            .min()?;
+        first.filter(|_| self.lacks_removed_key)
     }
 
     /// Returns the steps that make the key `name` usable, or `None` if the cluster shows no problem
@@ -257,6 +280,7 @@ impl ClusterKey {
             })),
             has_removed_key,
             is_recreated: false,
+            lacks_removed_key: !has_removed_key,
             refused_versions: BTreeSet::new(),
         }
     }
@@ -265,6 +289,42 @@ impl ClusterKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removed_key_of_the_same_name_may_be_older() {
+        let (earlier, later) = ("2026-01-01T00:00:00Z", "2027-01-01T00:00:00Z");
+        let key = |versions| {
+            ClusterKey::new(Ok(Some(KeyDescription {
+                created_at: later.to_owned(),
+                versions,
+                ..KeyDescription::default()
+            })))
+        };
+
+        // The listing of the removed keys has failed.
+        let mut only = key(Vec::new());
+        assert_eq!(only.first_created_at(), None);
+
+        only.add_removed("a", &[]);
+        assert_eq!(only.first_created_at(), Timestamp::parse_rfc3339(later));
+
+        let mut removed = DeletedKeyDescription {
+            name: "a".to_owned(),
+            id: String::new(),
+            deleted_at: later.to_owned(),
+            purge_in_hours: Some(1),
+            restorable_versions: Vec::new(),
+        };
+        only.add_removed("a", std::slice::from_ref(&removed));
+        assert_eq!(only.first_created_at(), None);
+
+        // The removed key has become a version of the current key.
+        removed.purge_in_hours = None;
+        let version = serde_json::json!({"version": 2, "created_at": earlier, "state": "added"});
+        let mut merged = key(vec![serde_json::from_value(version).unwrap()]);
+        merged.add_removed("a", &[removed]);
+        assert_eq!(merged.first_created_at(), Timestamp::parse_rfc3339(earlier));
+    }
 
     #[test]
     fn the_harmless_merge_comes_before_the_final_addition_of_a_removed_key() {

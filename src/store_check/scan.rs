@@ -15,6 +15,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use keswick_base::clock::Timestamp;
 use keswick_base::os::files::FileError;
 use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
 use tokio::time::Instant;
@@ -142,6 +143,8 @@ pub(crate) struct Scanner<'a> {
     parallel: usize,
     /// Whether to read the content of objects that the store has moved to a remote tier.
     reads_tiers: bool,
+    /// Creation time of the store's default key, if it is known.
+    key_created_at: Option<Timestamp>,
     outages: Outages<'a>,
     /// Delays the start of each bucket, because each can have a key of its own.
     throttle: KeystoreThrottle,
@@ -165,6 +168,7 @@ impl<'a> Scanner<'a> {
         store: &'a InspectedStore,
         settings: &StoreSettings,
         prefix: &'a str,
+        key_created_at: Option<Timestamp>,
         options: &Options<'_>,
         problem_file: Option<ProblemFile>,
     ) -> Self {
@@ -177,6 +181,7 @@ impl<'a> Scanner<'a> {
             prefix,
             parallel: options.parallel,
             reads_tiers: options.read_tiers,
+            key_created_at,
             outages: Outages::new(store, settings, options),
             throttle: settings.throttle,
             seen_keys: RefCell::default(),
@@ -517,6 +522,7 @@ impl<'a> Scanner<'a> {
             let problem = Problem {
                 name: version.name,
                 version: version.id,
+                modified: version.modified,
                 reading,
             };
             self.record_problem(&mut bucket, &problem)?;
@@ -539,7 +545,7 @@ impl<'a> Scanner<'a> {
 
     fn record_problem(&self, bucket: &mut BucketScan, problem: &Problem) -> Result<(), FileError> {
         self.progress.set(self.progress.get() + 1);
-        bucket.add_problem(problem);
+        bucket.add_problem(problem, self.key_created_at);
         match &self.problem_file {
             Some(file) => file.borrow_mut().write(&bucket.name, problem),
             None => Ok(()),

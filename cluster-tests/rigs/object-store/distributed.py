@@ -173,8 +173,8 @@ def set_up() -> Site:
 
     diagnosis = attempt(commands("6. Check the store")).stdout
     assert_readable(diagnosis)
-    [announced] = re.findall(r"`critical`, with `(.*?) …`", (PAGES / "deploy/minio.md").read_text())
-    assert re.search(f"^critical .*{announced}", diagnosis, re.MULTILINE), diagnosis
+    [announced] = re.findall(r"`note`, with `(.*?) …`", (PAGES / "deploy/minio.md").read_text())
+    assert re.search(f"^note .*{announced}", diagnosis, re.MULTILINE), diagnosis
     return site
 
 

@@ -44,7 +44,7 @@ pub(crate) struct ObjectVersion {
     pub(crate) name: String,
     /// ID of the version, or `None` for a current version that has no ID.
     pub(crate) id: Option<String>,
-    /// Time of the upload, in a form that sorts by time.
+    /// Time of the upload, in RFC 3339 format.
     pub(crate) modified: String,
     /// Whether the object has no content.
     pub(crate) is_empty: bool,
