@@ -307,7 +307,7 @@ fn a_missing_backup_and_a_failed_voter_are_not_routine() {
     let shown = |third: Option<NodeReport>| {
         let survey = survey(healthy("a"), [("b", Some(healthy("b"))), ("c", third)]);
         let responses = [("address".to_owned(), Ok(survey))];
-        let mut diagnosis = crate::Diagnosis::new(diagnose(&Observations::new(&responses, NOW)));
+        let mut diagnosis = Diagnosis::new(diagnose(&Observations::new(&responses, NOW)));
         diagnosis.remove_routine_notes();
         diagnosis.findings
     };

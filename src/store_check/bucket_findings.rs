@@ -12,7 +12,8 @@ use crate::checklist::{Outcome, advice};
 use crate::counts::{BucketScan, ObjectGroup};
 use crate::inspection::{BucketRule, Gap, KmsStatus, ObjectState, Obstacle};
 use crate::keys::STATIC_KEY_ADVICE;
-use crate::report::{Coverage, StoreReport};
+use crate::options::RuleKind;
+use crate::report::{Coverage, RuleAddition, StoreReport};
 
 /// Advice for unreadable objects whose cause is unknown.
 const FIND_CAUSE: &str = "run 'kes diagnose', which shows the requests that the cluster refuses. \
@@ -31,7 +32,10 @@ pub(crate) fn check_rules(report: &StoreReport) -> Outcome {
         .iter()
         .map(|(bucket, rule)| {
             let outcome = match rule {
-                Ok(BucketRule::DefaultKey | BucketRule::Key(_)) => Outcome::passed(),
+                Ok(BucketRule::DefaultKey) => existing_rule(report, bucket, "sse-s3"),
+                Ok(BucketRule::Key(key)) => {
+                    existing_rule(report, bucket, &format!("sse-kms {key}"))
+                }
                 Ok(BucketRule::None) => missing_rule_failure(report, bucket),
                 Err(gap) => Outcome::not_checked("the encryption rule", gap),
             };
@@ -40,33 +44,66 @@ pub(crate) fn check_rules(report: &StoreReport) -> Outcome {
         .collect()
 }
 
-/// Returns the failure for a `bucket` without an encryption rule, with the command that sets one.
+/// Passes a `bucket` that has this `rule`, with a note if the rule is new.
+fn existing_rule(report: &StoreReport, bucket: &str, rule: &str) -> Outcome {
+    match report.rule_additions.get(bucket) {
+        None => Outcome::passed(),
+        Some(_) => {
+            let message = format!("the bucket now has the encryption rule '{rule}'");
+            Outcome::passed().with_note("bucket_rule_added", message, "")
+        }
+    }
+}
+
+/// Returns the failure for a `bucket` without an encryption rule.
 fn missing_rule_failure(report: &StoreReport, bucket: &str) -> Outcome {
-    let message = "the bucket has no encryption rule, so it can get plain text";
-    // Suggest an SSE-S3 rule if the bucket already has such objects, and otherwise an SSE-KMS rule.
-    // An object with SSE-S3 is recognized by the store naming no key for it.
-    let has_sse_s3 = report
-        .buckets
-        .iter()
-        .any(|scan| scan.name == bucket && scan.groups.contains_key(&ObjectState::Encrypted(None)));
-    let (caveat, rule) = if has_sse_s3 {
-        ("", "sse-s3".to_owned())
-    } else {
-        let key = system::SHELL.word(report.settings.default_key().unwrap_or("KEY"));
-        let caveat = " Clients that compare ETags with MD5 sums need 'sse-s3' instead.";
-        (caveat, format!("sse-kms {key}"))
-    };
-    let action = format!(
-        "if the bucket is replicated, its target first needs a key of the same name, or the \
-         replication stops.{caveat} Then run: mc encrypt set {rule} {}",
-        system::SHELL.word(&format!("{}/{bucket}", report.scope.alias))
-    );
+    let mut message = "the bucket has no encryption rule, so it can get plain text".to_owned();
+    let mut action = rule_advice(report, bucket);
+    match report.rule_additions.get(bucket) {
+        None | Some(RuleAddition::Done) => {}
+        Some(RuleAddition::MayBeReplicated) => {
+            message += ". None was added, because the bucket may be replicated";
+        }
+        Some(RuleAddition::KeysNotPassed) if report.settings.kms == Ok(KmsStatus::OtherStore) => {
+            message += ". None was added, because only MinIO names its default key";
+        }
+        Some(RuleAddition::KeysNotPassed) => {
+            message += ". None was added, because the checks of the keys have not passed";
+            action = "repair the other problems, and repeat the command".to_owned();
+        }
+        Some(RuleAddition::Failed(gap)) => {
+            message += &format!(". Adding one has failed: {}", gap.cause);
+            action = advice(gap.obstacle).to_owned();
+        }
+    }
     Outcome::failed(Finding::new(
         Warning,
         "bucket_without_rule",
         message,
         action,
     ))
+}
+
+/// Returns how to give `bucket` an encryption rule.
+fn rule_advice(report: &StoreReport, bucket: &str) -> String {
+    let target = format!("{}/{bucket}", report.scope.alias);
+    let target = system::SHELL.word(&target);
+    let (caveat, rule, mc_key) = match report.fitting_rule(bucket) {
+        RuleKind::S3 => ("", "sse-s3", ""),
+        RuleKind::Kms => {
+            let caveat = " Clients that compare ETags with MD5 sums need 'sse-s3' instead.";
+            (caveat, "sse-kms", " KEY")
+        }
+    };
+
+    let command = match report.settings.default_key() {
+        Some(_) => format!("kes diagnose --store {target} --add-rules --rule {rule}"),
+        None => format!("mc encrypt set {rule}{mc_key} {target}"),
+    };
+    format!(
+        "if the bucket is replicated, its target first needs a key of the same name, or the \
+         replication stops.{caveat} Then run: {command}"
+    )
 }
 
 /// Checks the objects of all buckets.
@@ -318,8 +355,8 @@ mod tests {
             report.problems().remove(0).action
         };
 
-        assert!(advice(None).ends_with("mc encrypt set sse-s3 store/data"));
+        assert!(advice(None).ends_with("store/data --add-rules --rule sse-s3"));
         let for_kms = advice(Some("key"));
-        assert!(for_kms.contains("ETags") && for_kms.contains("set sse-kms minio-default"));
+        assert!(for_kms.contains("ETags") && for_kms.ends_with("--rule sse-kms"));
     }
 }

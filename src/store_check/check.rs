@@ -21,7 +21,7 @@ use crate::result::CheckResult;
 use crate::scan::{Scanner, Stop};
 use crate::settings::StoreSettings;
 use crate::target::{self, Scope};
-use crate::{findings, keys, outages};
+use crate::{findings, keys, new_rules, outages};
 
 /// Number of concurrent requests in addition to the reads of objects: one for a listing or the log,
 /// and the probes after a failure.
@@ -48,6 +48,12 @@ impl<'a> StoreCheck<'a> {
         options: Options<'a>,
     ) -> Result<Self, CheckError> {
         let (access, scope) = target::parse(text, variables)?;
+        if options.add_rules && !scope.prefix.is_empty() {
+            return Err(store_flag_error(
+                "a rule applies to a whole bucket, so '--add-rules' takes no prefix",
+            ));
+        }
+
         let is_insecure = access.roots == Roots::Unverified;
         let store = InspectedStore::new(access, options.parallel + OTHER_REQUESTS)
             .map_err(|error| store_flag_error(&error.to_string()))?;
@@ -82,8 +88,8 @@ impl<'a> StoreCheck<'a> {
         }
         let problem_file = options.out.map(ProblemFile::create).transpose()?;
 
-        // The first request, for the status of the store's key server, also tests the connection. Any
-        // other error of it becomes part of the settings, and is reported with the findings.
+        // The first request, for the status of the store's key server, also tests the connection.
+        // Any other error of it becomes part of the settings, and is reported with the findings.
         let mut settings = match store.kms_status().await {
             Err(gap) if matches!(gap.obstacle, Obstacle::Unreachable | Obstacle::Tls) => {
                 return Ok(CheckResult {
@@ -100,8 +106,8 @@ impl<'a> StoreCheck<'a> {
             keys::look_up(client, settings.keys().into_keys().collect()),
             cluster_stores_keys(client)
         );
-        // Former default keys only matter if they are disabled or removed. A cluster with an external
-        // keystore has no such keys, except for the removed ones that a migration has left.
+        // Former default keys only matter if they are disabled or removed. A cluster with an
+        // external keystore has no such keys, except for removed ones that a migration has left.
         let former_keys = if cluster_stores_keys {
             Box::pin(FormerKeys::find(client, &settings, options.notify)).await
         } else {
@@ -121,8 +127,8 @@ impl<'a> StoreCheck<'a> {
         );
         let mut journal = options.resume.map(Journal::open).transpose()?;
         let header = scan_header(&store, &scope, &cluster_keys, options);
-        // Pass the results of earlier runs to the scanner. `continued_from` is the time at which the
-        // first of these runs began, or `None` for a new scan.
+        // Pass the results of earlier runs to the scanner. `continued_from` is the time at which
+        // the first of these runs began, or `None` for a new scan.
         let continued_from = match &mut journal {
             Some(journal) => journal.replay(&header, |page| scanner.adopt(page))?,
             None => None,
@@ -157,7 +163,7 @@ impl<'a> StoreCheck<'a> {
         }
         correct_mistaken_product(&mut settings, &store);
 
-        let report = StoreReport {
+        let mut report = StoreReport {
             address: store.url().to_owned(),
             is_unverified: is_insecure && store.url().starts_with("https:"),
             scope,
@@ -169,7 +175,11 @@ impl<'a> StoreCheck<'a> {
             cluster_keys,
             former_keys,
             can_protect_keys: cluster_stores_keys,
+            rule_additions: BTreeMap::new(),
         };
+        if options.add_rules {
+            Box::pin(new_rules::add(&store, &mut report, options.rule)).await;
+        }
         Ok(conclude(report, problem_file, journal)?)
     }
 }
@@ -223,11 +233,12 @@ fn conclude(
 }
 
 /// Returns whether the server belongs to a cluster that stores its keys itself. Only such a cluster
-/// can protect keys against removal. Assumes `true` if the request fails.
+/// can protect keys against removal. Assumes `true` if the request fails, unless the server lacks
+/// the route, as MinIO KES does.
 async fn cluster_stores_keys(client: &Client) -> bool {
     match client.survey_any().await {
         Ok(survey) => survey.server.cluster.is_some() && survey.server.keystore.is_none(),
-        Err(_) => true,
+        Err(error) => error.status() != Some(404),
     }
 }
 

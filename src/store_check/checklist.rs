@@ -172,6 +172,14 @@ impl Checklist {
         Self { diagnosis, checks }
     }
 
+    /// Returns whether the store can use its keys, and the cluster has them without a problem.
+    pub(crate) fn have_keys_passed(&self) -> bool {
+        self.checks
+            .iter()
+            .filter(|check| matches!(check.part, Part::KeysInStore | Part::KeysInCluster))
+            .all(|check| check.result == PartResult::Passed)
+    }
+
     pub(crate) fn diagnosis(&self) -> &Diagnosis {
         &self.diagnosis
     }

@@ -9,7 +9,8 @@
 //!    *default keys*, with which MinIO has encrypted its own settings in the past.
 //! 4. `scan` reads a sample of the objects, or all of them. With `--resume`, `journal` records the
 //!    progress.
-//! 5. `findings` evaluates the resulting `report`, and gives each part of the `checklist` a result.
+//! 5. With `--add-rules`, `new_rules` sets the missing encryption rules.
+//! 6. `findings` evaluates the resulting `report`, and gives each part of the `checklist` a result.
 //!
 //! The requests to the store are in `inspection`. This crate never prints or prompts.
 
@@ -28,6 +29,7 @@ mod key_findings;
 mod keys;
 mod log;
 mod mc;
+mod new_rules;
 mod options;
 mod outages;
 mod problem_file;
@@ -39,5 +41,5 @@ mod target;
 
 pub use check::StoreCheck;
 pub use error::CheckError;
-pub use options::Options;
+pub use options::{Options, RuleKind};
 pub use result::CheckResult;

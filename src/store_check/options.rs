@@ -4,6 +4,15 @@ use std::path::Path;
 
 use keswick_deployment::unchecked::Notice;
 
+/// A kind of encryption rule. Both kinds use the store's default key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RuleKind {
+    /// SSE-KMS, whose rule names the key.
+    Kms,
+    /// SSE-S3, with which the ETag of an object stays its MD5 sum.
+    S3,
+}
+
 /// The options of a check. They have the names of the flags of `kes diagnose --store`.
 pub struct Options<'a> {
     /// Whether to read every version of every object, instead of a sample.
@@ -18,6 +27,10 @@ pub struct Options<'a> {
     pub read_tiers: bool,
     /// Whether to leave out MinIO's log.
     pub skip_log: bool,
+    /// Whether to give an encryption rule to the buckets that have none.
+    pub add_rules: bool,
+    /// Kind of these rules. With `None`, the objects of each bucket decide.
+    pub rule: Option<RuleKind>,
     /// Receives the messages that can't wait for the result.
     pub notify: fn(Notice),
 }

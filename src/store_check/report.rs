@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use crate::counts::BucketScan;
 use crate::former_keys::FormerKeys;
-use crate::inspection::Gap;
+use crate::inspection::{Gap, ObjectState};
 use crate::keys::ClusterKey;
+use crate::options::RuleKind;
 use crate::settings::StoreSettings;
 use crate::target::Scope;
 
@@ -22,6 +23,17 @@ pub(crate) enum Coverage {
     Interrupted,
     /// The scan has stopped because of this outage.
     Abandoned(Gap),
+}
+
+/// What `--add-rules` has done with a bucket that had no encryption rule.
+pub(crate) enum RuleAddition {
+    /// The bucket has a rule now.
+    Done,
+    /// The default key is unknown, or a check of the keys has not passed.
+    KeysNotPassed,
+    /// The store has not confirmed that the bucket is not replicated.
+    MayBeReplicated,
+    Failed(Gap),
 }
 
 /// Everything that is known about a store.
@@ -45,6 +57,8 @@ pub(crate) struct StoreReport {
     pub(crate) former_keys: FormerKeys,
     /// Whether the key server can protect keys against removal.
     pub(crate) can_protect_keys: bool,
+    /// The results of `--add-rules`, by the name of the bucket.
+    pub(crate) rule_additions: BTreeMap<String, RuleAddition>,
 }
 
 impl StoreReport {
@@ -57,6 +71,19 @@ impl StoreReport {
         // Without the list of buckets, this run has not read any object.
         let lacks_buckets = self.settings.bucket_gap.is_some();
         self.coverage != Coverage::All || lacks_buckets || has_temporary_gap
+    }
+
+    /// Returns SSE-S3 if objects of `bucket` use it already, and otherwise SSE-KMS.
+    pub(crate) fn fitting_rule(&self, bucket: &str) -> RuleKind {
+        // The store names no key for an object with SSE-S3.
+        let has_sse_s3 = self.buckets.iter().any(|scan| {
+            scan.name == bucket && scan.groups.contains_key(&ObjectState::Encrypted(None))
+        });
+        if has_sse_s3 {
+            RuleKind::S3
+        } else {
+            RuleKind::Kms
+        }
     }
 
     /// Returns the steps that make old objects of `key` readable, or `None` if the key is unknown
@@ -104,6 +131,7 @@ impl StoreReport {
             cluster_keys: [(name(), default_key)].into(),
             former_keys: FormerKeys::default(),
             can_protect_keys: true,
+            rule_additions: BTreeMap::new(),
         }
     }
 }

@@ -3,7 +3,6 @@
 # a tenant, a plain pod, and the pod of MinIO's chart. Each has a `restricted` namespace and an alias of `mc` with its name.
 # kubernetes-minio.jq stands in for the Operator and for MinIO's chart, and a Keswick server for KES.
 minio_manual=$PWD/src/docs/deploy/minio-kubernetes.md
-production_manual=$PWD/src/docs/deploy/minio.md
 static_key_manual=$PWD/src/docs/deploy/from-static-key.md
 minio_objects=$PWD/cluster-tests/rigs/containers/kubernetes-minio.jq
 stores=(tenant plain chart)
@@ -97,7 +96,7 @@ upload() { # STORE/BUCKET
 create_bucket() { # STORE
     mc mb "$1/bucket" >/dev/null
     follow_for "$1" '4. Give each bucket an encryption rule'
-    paste_into bash "$(commands "$production_manual" '4. Give each bucket an encryption rule' sh 1 | sed "s/store/$1/g")" >>/logs/manual.log
+    mc encrypt set sse-kms "$(mc admin kms key status --json "$1" | jq -er .keyId)" "$1/bucket" >>/logs/manual.log
     mkdir -p "written/$1"/{bucket,no-rule}
     upload "$1/bucket"
 }

@@ -92,9 +92,9 @@ class Site:
         self.clients[0].put("versioned/encrypted", {ENCRYPTION: "aws:kms", KEY_ID: key})
         self.expected = self.clients[0].inventory()
 
-    def set_rules(self, default_key: str) -> None:
+    def set_rules(self, default_key: str, before: str = "") -> None:
         """Follows step 4. Then removes the rule of `no-rule`, which must reveal a server that runs without encryption."""
-        shell(commands("4. Give each bucket an encryption rule"))
+        assert_readable(attempt(before + commands("4. Give each bucket an encryption rule")).stdout)
         shell("mc encrypt info store/no-rule; mc encrypt clear store/no-rule")
         for bucket in BUCKETS:
             rule = self.expected[Version(bucket, "", "encryption")]
@@ -230,7 +230,7 @@ def from_kes() -> Site:
     site = Site(Path("old.env").read_text().replace("old.crt", f"{Path.cwd()}/old.crt") + "MINIO_KMS_AUTO_ENCRYPTION=on")
     site.give_own_rules("minio-own")
 
-    site.set_rules("minio-key")
+    site.set_rules("minio-key", before=AT_KES)
     shell(AT_KES + block("kes key ls"))
     site.cluster = Cluster(init=block("kes init"))
     shell(block(". kes-cluster/admin.env"))

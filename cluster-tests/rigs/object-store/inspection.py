@@ -41,12 +41,19 @@ SAMPLE_ENTRIES_MAX = 10_000
 NAMES = (*ODD_NAMES, "a+b %2B", "\x01\x1b[2J\x7f\r", "日本語/ключ", "<&>]]>", "a?b#c;d=e", "[minio_cache:v2]")
 
 
+def rule_of(bucket: str) -> str:
+    """Returns what `mc` prints for the encryption rule, which is nothing if there is none."""
+    return attempt(f"mc encrypt info store/{bucket}").stdout
+
+
 def set_up(site: Site) -> None:
     report = Report().expect("bucket_without_rule", "store_key_unprotected")
     assert report.store["kms_endpoints"] == {"https://127.0.0.1:7370": True}
     assert "replicat" in report.finding("bucket_without_rule")["action"]
-    report.follow("bucket_without_rule")
+    refused = Report("store --add-rules").expect("bucket_without_rule", "store_key_unprotected")
+    assert "checks of the keys" in refused.finding("bucket_without_rule")["message"] and not rule_of("auto")
     report.follow("store_key_unprotected")
+    report.follow("bucket_without_rule")
 
     site.store.check()
     key = os.urandom(32)
@@ -120,6 +127,42 @@ def rights(_: Site) -> None:
         assert all(advice in finding["action"] for finding in report.problems), report.problems
 
 
+def add_rules(_: Site) -> None:
+    """`--add-rules` keeps other rules and MD5 ETags, and leaves a bucket alone that is or may be replicated."""
+    other = start_other_minio()
+    bucket_with_key("own")
+    shell(f"""mc mb store/{{new,etags,has-s3}}; mc mb --with-versioning store/source other/target
+        mc replicate add store/source --remote-bucket http://admin:{PASSWORD}@127.0.0.1:{OTHER_PORT}/target""")
+    client.put("has-s3/object", {"x-amz-server-side-encryption": "AES256"})
+
+    # This user may read the rules, but neither see the replication nor set a rule.
+    Path("reader.json").write_text(commands("Rights", page=PAGE, language="json"))
+    shell("mc admin policy create store check reader.json")
+    assert all("may be replicated" in finding["message"] for finding in Report("checker --add-rules").expect("bucket_without_rule").problems)
+    assert "'Rights'" in Report("checker/new --add-rules").finding("bucket_without_rule")["action"]
+    assert "takes no prefix" in attempt("kes diagnose --store store/new/a --add-rules").stderr
+
+    Report("store --add-rules --server 127.0.0.1:1").expect("bucket_without_rule", "store_not_checked")
+    shell("kes key disable minio-own")
+    Report("store --add-rules").expect("bucket_without_rule", "store_key_unusable")
+    shell("kes key enable minio-own")
+    assert not rule_of("new")
+
+    assert "sse-s3" in Report("store/etags --add-rules --rule sse-s3").expect().notes["bucket_rule_added"]
+    [skipped] = Report("store --add-rules").expect("bucket_without_rule").problems
+    assert skipped["bucket"] == "source" and not rule_of("source")
+    assert "bucket_rule_added" not in Report("store/own --add-rules --rule sse-s3").expect().notes
+    Report("store/source --add-rules").expect()
+    for bucket, rule in {"new": "minio-default", "source": "minio-default", "own": "minio-own", "etags": "sse-s3", "has-s3": "sse-s3"}.items():
+        assert rule in rule_of(bucket), (bucket, rule_of(bucket))
+
+    md5 = hashlib.md5(client.put("etags/object")).hexdigest()
+    assert client.get("etags/object").headers["etag"].strip('"') == md5
+
+    shell("mc replicate rm --all --force store/source; mc rb --force store/{new,etags,has-s3,own,source}")
+    other.stop()
+
+
 def status_right(site: Site) -> None:
     """MinIO works although its policy lacks /v1/status, as in the example of the Operator."""
     shell("""kes access grant direct --force --keys 'minio-*' --preset object-store
@@ -141,7 +184,8 @@ def plain_text(site: Site) -> None:
     restart(site.store, "unset MINIO_KMS_AUTO_ENCRYPTION")
     client.put("old/2500/hidden")
     shell("mc rm store/old/2500/hidden")
-    Report().expect("bucket_without_rule", "plain_objects").follow("bucket_without_rule")
+    Report().expect("bucket_without_rule", "plain_objects")
+    Report("store --add-rules").expect("plain_objects")
 
     upload(f"old/{number:04}/object" for number in range(MANY))
     Report().expect()
@@ -356,5 +400,5 @@ def default_key(site: Site) -> None:
 
 if __name__ == "__main__":
     with running_site(__doc__) as running:
-        run_steps(running, set_up, rights, status_right, plain_text, static_key, names, unusable_keys, changes_during_a_scan)
+        run_steps(running, set_up, rights, add_rules, status_right, plain_text, static_key, names, unusable_keys, changes_during_a_scan)
         run_steps(running, delete_markers, remote_tier, lost_version, users, default_key)

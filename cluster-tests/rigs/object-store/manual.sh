@@ -81,9 +81,9 @@ follow_links() { # TITLE
     for number in $numbers; do production_step "$number"; done
 }
 
-# Creates a bucket without a rule, and two whose rules the manual must not replace.
+# Creates two buckets without a rule, and two whose rules the manual must not replace.
 create_buckets() {
-    mc mb --ignore-existing store/{bucket,own-key,sse-s3}
+    mc mb --ignore-existing store/{bucket,new,own-key,sse-s3}
     kes key create minio-own
     mc encrypt set sse-kms minio-own store/own-key
     mc encrypt set sse-s3 store/sse-s3
@@ -95,9 +95,10 @@ check_production() { # DEFAULT_KEY
     mc mb store/without-rule
     mc encrypt info store/own-key | grep minio-own
     mc encrypt info store/sse-s3 | grep sse-s3
-    for bucket in bucket invoices without-rule; do echo confidential | mc pipe "store/$bucket/hello"; done
-    mc encrypt info store/bucket | grep -F "$1"
-    mc stat store/bucket/hello | grep "kms:$1"
+    for bucket in bucket new invoices without-rule; do echo confidential | mc pipe "store/$bucket/hello"; done
+    mc encrypt info store/bucket
+    mc encrypt info store/new | grep -F "$1"
+    mc stat store/new/hello | grep "kms:$1"
     mc stat store/invoices/hello | grep kms:minio-invoices
     if grep -r confidential objects; then false; fi
     if kes key rm "$1" 2>refusal; then false; fi

@@ -121,7 +121,7 @@ class Move:
 
     def set_rules(self) -> None:
         """Follows the step that gives each bucket a rule. Then removes that of `auto`, which must show a start without encryption."""
-        shell(linked_commands("1. Prepare"))
+        assert_readable(attempt(AT_KES + linked_commands("1. Prepare")).stdout)
         assert "minio-key" in shell("mc encrypt info store/auto"), "a bucket has no rule"
         assert "minio-default" in shell("mc encrypt info store/rule"), "a bucket's own rule was replaced"
         shell("mc encrypt clear store/auto")

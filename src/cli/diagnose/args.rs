@@ -19,6 +19,7 @@ use crate::args::flags::{ColorFlag, ConnectionFlags, DirectoryFlag};
                   $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle \
                   support.tar\n    \
                   $ kes diagnose --store myminio\n    \
+                  $ kes diagnose --store myminio --add-rules\n    \
                   $ kes diagnose --store myminio/invoices --all-objects --out problems.jsonl\n    \
                   $ kes diagnose --store myminio --all-objects --resume scan.progress"
 )]
@@ -35,6 +36,12 @@ pub(crate) struct DiagnoseArgs {
     /// Examine an object store instead: an alias of mc or a URL, optionally with /BUCKET/PREFIX
     #[arg(long, value_name = "STORE", conflicts_with_all = ["bundle", "sidecar", "path"])]
     pub(crate) store: Option<String>,
+    /// With '--store', give each bucket without an encryption rule one with the default key
+    #[arg(long, requires = "store", conflicts_with = "all_objects")]
+    pub(crate) add_rules: bool,
+    /// With '--add-rules', the kind of rule; sse-s3 keeps MD5 sums as ETags
+    #[arg(long, value_name = "KIND", requires = "add_rules", value_parser = ["sse-kms", "sse-s3"])]
+    pub(crate) rule: Option<String>,
     /// With '--store', read one byte of every version of every object, instead of a sample
     #[arg(long, requires = "store")]
     pub(crate) all_objects: bool,

@@ -1,7 +1,7 @@
 //! `kes diagnose --store`: runs the check of an object store, and prints its result.
 
 use keswick_config::env::process_variable;
-use keswick_store_check::{CheckError, CheckResult, Options, StoreCheck};
+use keswick_store_check::{CheckError, CheckResult, Options, RuleKind, StoreCheck};
 
 use super::args::DiagnoseArgs;
 use crate::connect;
@@ -20,6 +20,11 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         resume: args.resume.as_deref(),
         read_tiers: args.read_tiers,
         skip_log: args.skip_log,
+        add_rules: args.add_rules,
+        rule: args.rule.as_deref().map(|name| match name {
+            "sse-s3" => RuleKind::S3,
+            _ => RuleKind::Kms,
+        }),
         notify: print_notice,
     };
     let check = StoreCheck::new(text, &process_variable, options)?;

@@ -1,10 +1,11 @@
-//! Lists buckets and the versions of their objects, and reads their encryption rules.
+//! Lists buckets and the versions of their objects, and reads and sets encryption rules.
 
 use std::sync::atomic::Ordering;
 
 use aws_smithy_xml::decode::{Document, ScopedDecoder};
 use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_base::name::KeyName;
 use keswick_http_client::Request;
 use keswick_providers::aws::s3::{encode, key_name};
 use keswick_providers::aws::xml::{field, text};
@@ -118,6 +119,35 @@ impl InspectedStore {
             (Some(_), None) => Ok(BucketRule::DefaultKey),
             (Some(_), Some(id)) => Ok(BucketRule::Key(key_name(&id))),
         }
+    }
+
+    /// Sets or replaces the encryption rule of `bucket`: SSE-KMS with `key`, or else SSE-S3.
+    ///
+    /// # Errors
+    ///
+    /// [`Gap`] if the store doesn't confirm the change.
+    pub(crate) async fn set_rule(&self, bucket: &str, key: Option<KeyName<'_>>) -> Result<(), Gap> {
+        // A valid key name has no character that XML would have to escape.
+        let settings = match key {
+            Some(key) => format!(
+                "<SSEAlgorithm>aws:kms</SSEAlgorithm><KMSMasterKeyID>{}</KMSMasterKeyID>",
+                key.as_str()
+            ),
+            None => "<SSEAlgorithm>AES256</SSEAlgorithm>".to_owned(),
+        };
+        let body = format!(
+            "<ServerSideEncryptionConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+             <Rule><ApplyServerSideEncryptionByDefault>{settings}\
+             </ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
+        );
+
+        let path = format!("{}?encryption=", Request::path_of([bucket]));
+        let request = Request::new(Method::PUT, path).body(body.into_bytes().into());
+        let response = self.send(&Method::PUT, request).await?;
+        if response.status != 200 {
+            return Err(StoreError::refusal(&response, "set the encryption rule"));
+        }
+        Ok(())
     }
 
     /// Returns whether the store confirms that `bucket` is not replicated.

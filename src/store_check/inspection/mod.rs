@@ -1,4 +1,5 @@
-//! Asks an object store how it encrypts, for `kes diagnose --store`. Every request only reads.
+//! Asks an object store how it encrypts, for `kes diagnose --store`. Only
+//! [`InspectedStore::set_rule`] changes the store.
 //!
 //! [`InspectedStore`] sends the requests. `listing` has those for buckets, and `objects` reads one
 //! object. `minio` and `log` have MinIO's own routes. A request without a result returns a [`Gap`].
