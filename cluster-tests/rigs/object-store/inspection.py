@@ -47,6 +47,7 @@ def rule_of(bucket: str) -> str:
 
 
 def set_up(site: Site) -> None:
+    shell("kes key edit --deletion-allowed true minio-default")
     report = Report().expect("bucket_without_rule", "store_key_unprotected")
     assert report.store["kms_endpoints"] == {"https://127.0.0.1:7370": True}
     assert "replicat" in report.finding("bucket_without_rule")["action"]
@@ -112,6 +113,8 @@ def rights(_: Site) -> None:
         harmless = {"s3": "s3:GetBucketLocation", "kms": "kms:Version", "admin": "admin:ServerInfo"}.get(action.partition(":")[0])
         Path("policy.json").write_text(re.sub(f'"{action}(Version)?"', f'"{harmless}"', policy) if action else policy)
         shell("mc admin policy create store check policy.json; mc admin policy attach store check --user checker || true")
+        # An earlier result for the log would hide the missing right.
+        shell("rm -rf .cache/kes/store-logs")
         report = Report("checker --all-objects").expect(*(["store_not_checked"] if action else []))
         assert all("'Rights'" in finding["action"] for finding in report.problems), report.problems
 
