@@ -137,13 +137,9 @@ pub(super) fn follow(manual: &Manual) {
 
 fn bootstrap(operator: &mut Operator<'_>) {
     operator.switch_to_node(1).follow(PAGE, "kes init");
-    let aws = operator
-        .reader
-        .manual
-        .block("connect/aws-kms.md", "aws_kms:");
-    operator.reader.assert_works(&format!(
-        "tee -a kes-cluster/*/config.yml <<'END'\n{aws}\nEND\n"
-    ));
+    operator.reader.assert_works(
+        "printf '%s:\\n  enabled: true\\n' transit aws_kms | tee -a kes-cluster/*/config.yml",
+    );
 
     for node in 1..=3 {
         operator.configure(node);
@@ -242,6 +238,8 @@ fn lose_majority(operator: &mut Operator<'_>) {
 
 fn lose_all_disks(operator: &mut Operator<'_>) {
     operator.reader.assert_works("kes key create saved");
+    operator.follow("connect/vault-transit.md", "kes access grant");
+    operator.follow("connect/aws-kms.md", "kes access grant");
     let secrets = aws_secrets(operator);
     operator.follow("operate/backup.md", "kes cluster snapshot save");
     rehearse_restore(&operator.reader);
@@ -328,7 +326,9 @@ fn rehearse_restore(real: &Reader<'_>) {
 
 /// Returns the credentials for clients of the AWS KMS API.
 fn aws_secrets(operator: &mut Operator<'_>) -> Vec<String> {
-    let printed = operator.follow("connect/aws-kms.md", "kes access grant");
+    let printed = operator
+        .reader
+        .assert_works("kes identity aws archive-access/apikey");
     printed
         .lines()
         .filter(|line| line.starts_with("AWS_"))

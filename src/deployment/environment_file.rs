@@ -102,7 +102,8 @@ impl VariableSet {
         match self {
             Self::Kes => [&aliases[..], &KEY_FILE, &CERT_FILE].concat(),
             Self::Minio => MINIO_CERTIFICATE_FILES.to_vec(),
-            Self::Vault => Vec::new(),
+            // `bao` prefers these variables, and would send the API key to another server.
+            Self::Vault => vec!["BAO_ADDR", "BAO_CACERT", "BAO_TOKEN"],
         }
     }
 }
@@ -135,6 +136,8 @@ pub struct EnvironmentFile<'a> {
     pub sets: &'a [VariableSet],
     /// URLs of the servers.
     pub servers: &'a [String],
+    /// URL for a client of Vault, which knows only one. With `None`, it gets `servers`.
+    pub vault_server: Option<&'a str>,
     /// Name of the API key file in the directory.
     pub api_key_file: &'a str,
     /// Trusted certificates: a name in the directory, or an absolute path. With `None`, those of
@@ -152,12 +155,18 @@ impl<'a> EnvironmentFile<'a> {
             Some(name) => Value::File(name),
             None => Value::Unset,
         };
-        let values = || [Value::Text(self.servers.join(",")), trust(), Value::ApiKey];
+        let values = |set| {
+            let servers = match (set, self.vault_server) {
+                (VariableSet::Vault, Some(url)) => url.to_owned(),
+                _ => self.servers.join(","),
+            };
+            [Value::Text(servers), trust(), Value::ApiKey]
+        };
 
         let connection = self
             .sets
             .iter()
-            .flat_map(|set| set.names().into_iter().zip(values()));
+            .flat_map(|set| set.names().into_iter().zip(values(*set)));
         let default_key = self
             .default_key
             .map(|key| (DEFAULT_KEY, Value::DefaultKey(key)));

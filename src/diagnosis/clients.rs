@@ -164,6 +164,10 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         Kind::RejectedCertificate | Kind::ExpiredCertificate => {
             "renew the client's certificate with the same private key, which keeps its identity"
         }
+        Kind::Handshake if problem.message.ends_with("didn't provide a certificate") => {
+            "give the client its credentials. If it uses Vault transit or AWS KMS, that API is off \
+             on this port; 'kes access grant NAME --api vault' or '--api aws' turns it on"
+        }
         Kind::Handshake => "see 'KesTlsHandshakeFailures' in repair/alerts.md",
         Kind::InvalidBody => "correct the client; the error log has the paths of its requests",
         Kind::InvalidRequest => {

@@ -114,7 +114,7 @@ fn only_exact_rules_grant_the_routes_and_they_serve_only_listed_files() {
     cluster.succeeds(
         r#"kes access grant wide --keys k
         echo '{"allow": ["/*", "/v1/cluster/*", "/v1/cluster/backup/*", "/v1/cluster/backup/list*"]}' |
-            kes policy create wide -
+            kes policy create --force wide -
         kes access grant alice --preset admin; (. alice-access/env; kes backup alice)"#,
     );
     cluster.fails(". wide-access/env; kes backup wide", "not authorized");

@@ -17,15 +17,15 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
         cluster.succeeds(GRANT),
         cluster.succeeds("cat app-access/*"),
     );
-    assert_eq!(
-        (
-            cluster
-                .succeeds(GRANT)
-                .replace("Nothing has changed.\n", ""),
-            cluster.succeeds("cat app-access/*")
-        ),
-        first
+    let repeated = cluster.succeeds(GRANT);
+    assert!(
+        repeated.ends_with(
+            "Nothing has changed.
+"
+        ) && repeated.lines().count() == 2,
+        "{repeated}"
     );
+    assert_eq!(cluster.succeeds("cat app-access/*"), first.1);
     assert_eq!(
         cluster.succeeds("stat -c %a app-access app-access/* | sort -u"),
         "600\n700\n"

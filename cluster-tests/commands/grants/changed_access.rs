@@ -179,7 +179,7 @@ fn a_revoked_application_keeps_its_name_in_the_audit_log() {
     assert!(key_info().contains(" (has no access now)"));
 
     cluster.fails(
-        "KES_API_KEY=$(kes identity new) kes key dek k",
+        "KES_API_KEY=$(kes identity) kes key dek k",
         "not authorized",
     );
     prints(

@@ -6,4 +6,5 @@ mod changed_access;
 mod default_key;
 mod grant_sequences;
 mod named_admins;
+mod other_apis;
 mod sidecar;

@@ -65,7 +65,7 @@ fn only_the_configured_admin_makes_admins_and_a_restore_revives_none() {
     cluster.succeeds(GRANT);
     cluster.succeeds(
         r#"kes access grant all --keys k; kes key create k; kes cluster snapshot save saved
-        echo '{"allow": ["*", "/v1/cluster/admin/add/*"]}' | kes policy create all -"#,
+        echo '{"allow": ["*", "/v1/cluster/admin/add/*"]}' | kes policy create --force all -"#,
     );
 
     for client in ["alice", "all"] {

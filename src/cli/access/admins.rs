@@ -15,6 +15,7 @@ use keswick_deployment::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
 use keswick_deployment::environment_file::with_optional_key;
 use keswick_deployment::grant::client_kind::ClientKind;
 use keswick_deployment::grant::credentials::{ClientSettings, Credentials, Written};
+use keswick_deployment::grant::other_apis::ApiSettings;
 use serde_json::json;
 
 use super::args::GrantArgs;
@@ -78,6 +79,13 @@ pub(super) async fn grant(
         return Err(Failure::usage("kes access grant", message));
     }
 
+    if !credentials.apis.is_empty() {
+        return Err(Failure::usage(
+            "kes access grant",
+            "'--api' is for applications, not for admins",
+        ));
+    }
+
     let servers = find_servers(client, args, directory).await?;
     match existing {
         // The admin has this API key already, so only the files need an update.
@@ -105,10 +113,12 @@ pub(super) async fn grant(
         kind: ClientKind::Application,
         default_key: None,
         auto_encrypts: false,
+        apis: &ApiSettings::default(),
     };
     let Written {
         changes,
         load_commands,
+        ..
     } = credentials.write(name, settings, &servers)?;
     update_admin_environment();
 

@@ -33,6 +33,7 @@ pub(crate) enum AccessCommand {
                   are not given. For a server without a cluster, it prints the section for the \
                   configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app-*' my-app\n    \
+                  $ kes access grant --keys 'billing-*' --api vault billing\n    \
                   $ kes key create minio-default\n    \
                   $ kes access grant --keys 'minio-*' --preset object-store --sidecar minio\n    \
                   $ kes access grant --kv 'mariadb/*' mariadb\n    \
@@ -51,6 +52,10 @@ pub(crate) struct GrantArgs {
     /// log), backup (for 'kes backup') or admin
     #[arg(long, value_name = "NAME")]
     pub(crate) preset: Option<Preset>,
+    /// Add the variables for clients of Vault transit (vault) or AWS KMS (aws), and turn that API
+    /// on in the cluster's directory; can be repeated. 'kes' removes the variables
+    #[arg(long, value_name = "NAME", value_parser = ["vault", "aws", "kes"])]
+    pub(crate) api: Vec<String>,
     /// Directory for the credentials; APPLICATION-access by default
     #[arg(short, long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,

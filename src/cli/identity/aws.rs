@@ -6,15 +6,16 @@
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
+use keswick_client::Client;
 use keswick_config::DEFAULT_CLIENTS_KEY;
-use keswick_crypto::signing_secret::{secret_of, unsalted_message_for};
+use keswick_deployment::grant::other_apis::{Api, ServedApis, aws_secret};
 use keswick_wire::aws_secrets::AwsSecretsRequest;
 
 use super::args::IdentityAwsArgs;
 use super::identity_of;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, print_stderr};
+use crate::terminal::output::{Output, print_labeled_error, print_stderr};
 use crate::terminal::time;
 
 /// Time for which replaced secrets still work by default.
@@ -43,13 +44,11 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     };
 
     let client = connect::connect(&args.connection)?.client;
-    let message = unsalted_message_for(identity.as_str());
     let clients_key = args.clients_key.as_deref().unwrap_or(DEFAULT_CLIENTS_KEY);
-    let hmac = client
-        .hmac(clients_key, message.as_bytes())
+    let secret = aws_secret(&client, clients_key, &identity)
         .await
-        .or_failure("failed to derive the secret access key: ")?;
-    let secret = secret_of(&hmac);
+        .or_failure("failed to derive the secret access key: ");
+    let secret = mention_if_api_is_off(&client, args, secret).await?;
 
     if args.json {
         let fields = [
@@ -62,6 +61,28 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
         "AWS_ACCESS_KEY_ID={identity}\nAWS_SECRET_ACCESS_KEY={}\n",
         secret.expose()
     ))
+}
+
+/// Returns `result`. If the AWS KMS API is off, says so in its failure, or else in a warning.
+async fn mention_if_api_is_off<T>(
+    client: &Client,
+    args: &IdentityAwsArgs,
+    result: Result<T, Failure>,
+) -> Result<T, Failure> {
+    const OFF: &str = "the AWS KMS API is off; 'kes access grant NAME --api aws' turns it on";
+
+    // With '--clients-key', the secrets may be those of an edge server, which has its own API.
+    // Ignore the error of the query: the command itself doesn't depend on the API.
+    let is_off = args.clients_key.is_none()
+        && ServedApis::query(client)
+            .await
+            .is_ok_and(|served| served.is_off(Api::Aws));
+    if !is_off {
+        return result;
+    }
+    result
+        .inspect(|_| print_labeled_error("WARNING:", OFF))
+        .map_err(|failure| failure.explained(|failure| format!("{failure}: {OFF}")))
 }
 
 /// Replaces the secrets of all clients (`--replace`), or sets for how long the old secrets still
@@ -94,7 +115,8 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
     let response = client
         .change_aws_secrets(&request, clients_key)
         .await
-        .or_failure("failed to change the AWS secrets: ")?;
+        .or_failure("failed to change the AWS secrets: ");
+    let response = mention_if_api_is_off(&client, args, response).await?;
     print_stderr(
         "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 \
          or newer; see connect/aws-kms.md\n",

@@ -112,7 +112,7 @@ impl NodeConfig {
     }
 
     /// Returns whether the node has a home, and so is not a service on its own host.
-    pub(super) fn runs_on_this_machine(&self) -> Result<bool, DeploymentError> {
+    pub(crate) fn runs_on_this_machine(&self) -> Result<bool, DeploymentError> {
         Ok(self.node()?.home.is_some())
     }
 

@@ -11,6 +11,7 @@
 //! The variables are in `env` for a shell, and in `service.env` for a service. The *default key* is
 //! the key with which MinIO encrypts its own settings.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files::{self, replace_or_create};
@@ -21,7 +22,9 @@ use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
 
 use super::FileOptions;
+use super::aws_file::AwsFile;
 use super::client_kind::ClientKind;
+use super::other_apis::{Api, ApiSettings};
 use super::sidecar::{self, SIDECAR_CONFIG, Sidecar};
 use super::trust::Servers;
 use super::variable_files::{
@@ -48,6 +51,8 @@ pub struct Written {
     pub changes: Vec<String>,
     /// Commands that load the credentials into the user's shell.
     pub load_commands: Vec<String>,
+    /// The one URL of each API whose variables were written, and that has no sidecar.
+    pub api_urls: Vec<(Api, String)>,
 }
 
 /// What the variables of a client depend on.
@@ -59,6 +64,8 @@ pub struct ClientSettings<'a> {
     pub default_key: Option<&'a str>,
     /// Whether to add the variable with which MinIO encrypts every upload.
     pub auto_encrypts: bool,
+    /// The settings for the APIs in [`Credentials::apis`].
+    pub apis: &'a ApiSettings,
 }
 
 /// An application's API key, and the directory for its files.
@@ -72,9 +79,13 @@ pub struct Credentials {
     pub variables: VariableFiles,
     /// The sidecar that the application gets or keeps, if any.
     pub sidecar: Option<Sidecar>,
+    /// The APIs of `--api`, from this or an earlier command.
+    pub apis: BTreeSet<Api>,
+    /// Empty unless the application has or had [`Api::Aws`].
+    aws_file: AwsFile,
     /// Path of the directory on the application's hosts, from `--service-dir`. `None` if the
     /// application uses the directory where it is.
-    service_directory: Option<String>,
+    pub service_directory: Option<String>,
     /// URLs at which the application reaches the servers. Empty if it uses those of the admin.
     endpoints: Vec<String>,
     /// Directory of the application's first identity, if this identity inherits its settings.
@@ -106,7 +117,10 @@ impl Credentials {
         };
 
         let variables = VariableFiles::read(&directory)?;
+        let (apis, aws_file) = apis(&directory, &variables, &options)?;
         let credentials = Self {
+            apis,
+            aws_file,
             key,
             is_new,
             sidecar: Sidecar::wanted(&directory, &options)?,
@@ -172,9 +186,21 @@ impl Credentials {
         self.service_directory =
             service_directory(first_directory, &variables.service, &self.options)?;
         self.endpoints = endpoints(first_directory, &variables.service, &self.options)?;
+        (self.apis, self.aws_file) = apis(first_directory, &variables, &self.options)?;
         self.variables = variables;
         self.inherited_from = Some(first_directory.to_owned());
         self.check_service_paths()
+    }
+
+    /// Returns the APIs that the servers must offer. A sidecar offers Vault transit by itself.
+    pub fn apis_of_servers(&self) -> Vec<Api> {
+        let is_direct = |api: &Api| *api != Api::Vault || self.sidecar.is_none();
+        self.apis.iter().copied().filter(is_direct).collect()
+    }
+
+    /// Returns whether the user has named the application's servers with `--endpoints`.
+    pub fn has_endpoints(&self) -> bool {
+        !self.endpoints.is_empty()
     }
 
     /// Creates the files of the identity that are missing, and replaces the files that describe the
@@ -191,16 +217,27 @@ impl Credentials {
             &self.endpoints
         };
 
+        let mut sets = client.kind.variable_sets(self.sidecar.is_some()).to_vec();
+        if self.apis.contains(&Api::Vault) && !sets.contains(&VariableSet::Vault) {
+            sets.push(VariableSet::Vault);
+        }
+        let vault_url = self.apis_of_servers().contains(&Api::Vault).then(|| {
+            let former = self.variables.service.value(VariableSet::Vault.servers());
+            client.apis.choose_url(Api::Vault, urls, former)
+        });
+
         let direct = EnvironmentFile {
             purpose: &format!("Servers and credentials of {application}. Load them with: . ./env"),
             directory: &self.directory_text,
-            sets: client.kind.variable_sets(self.sidecar.is_some()),
+            sets: &sets,
             servers: urls,
+            vault_server: vault_url.as_deref(),
             api_key_file: API_KEY_FILE,
             ca_file: servers.ca_file.as_deref(),
             default_key: client.default_key,
         };
-        let connection_changes = self.write_connection_files(&direct, servers)?;
+        let mut connection_changes = self.write_connection_files(&direct, servers)?;
+        let aws_url = self.write_aws_file(&direct, client.apis, &mut connection_changes)?;
 
         // With a sidecar, point the application's variables at the sidecar alone. If MinIO also
         // knew the servers, it would stop using the sidecar after one failed request to it.
@@ -225,9 +262,15 @@ impl Credentials {
             (self.options.notify)(Notice::Note(note.to_owned()));
         }
 
+        let load_commands = self.load_commands(&file);
+        let api_urls = [(Api::Vault, vault_url), (Api::Aws, aws_url)]
+            .into_iter()
+            .filter_map(|(api, url)| Some((api, url?)))
+            .collect();
         Ok(Written {
             changes,
-            load_commands: self.load_commands(&file),
+            load_commands,
+            api_urls,
         })
     }
 
@@ -253,6 +296,49 @@ impl Credentials {
             changes.extend(self.write_sidecar(sidecar, direct)?);
         }
         Ok(changes)
+    }
+
+    /// Writes or removes `aws.env`, and adds to the `changes`. Without a new secret, the file keeps
+    /// the identity's former one. Returns the URL in the file, or `None` if it was not written.
+    fn write_aws_file(
+        &self,
+        direct: &EnvironmentFile<'_>,
+        settings: &ApiSettings,
+        changes: &mut Vec<String>,
+    ) -> Result<Option<String>, DeploymentError> {
+        if !self.apis.contains(&Api::Aws) {
+            if self.variables.apis().contains(&Api::Aws) {
+                changes.extend(self.aws_file.remove(&self.directory)?);
+            }
+            return Ok(None);
+        }
+
+        let identity = self.key.identity();
+        let new_secret = settings.aws_secret.as_ref().map(SecretString::expose);
+        let Some(secret) = new_secret.or_else(|| self.aws_file.secret_of(&identity)) else {
+            return Ok(None);
+        };
+
+        let url = settings.choose_url(Api::Aws, direct.servers, self.aws_file.url());
+        let directory = self
+            .service_directory
+            .as_deref()
+            .unwrap_or(direct.directory);
+        let ca_file = direct.ca_file.map(|file| {
+            if Path::new(file).has_root() {
+                file.to_owned()
+            } else {
+                format!("{}/{file}", directory.trim_end_matches('/'))
+            }
+        });
+        changes.extend(self.aws_file.write(
+            &self.directory,
+            &url,
+            ca_file.as_deref(),
+            &identity,
+            secret,
+        )?);
+        Ok(Some(url))
     }
 
     /// Returns the changes that the user should see. Warns of dropped AWS credentials.
@@ -445,6 +531,7 @@ impl Credentials {
             is_default_key_given: self.options.is_default_key_given,
             service_directory: self.service_directory.as_deref(),
             endpoints: &self.endpoints,
+            apis: &self.apis,
         });
         warn_of_overrides(&new.shell, &file, self.options.notify);
         new.write(&self.directory)?;
@@ -469,6 +556,32 @@ pub fn parse_service_directory(text: &str) -> Result<String, &'static str> {
     } else {
         Err("must be an absolute path on Linux, of letters, digits and '/._-'")
     }
+}
+
+/// Returns the APIs of `options` and of the `variables` in `directory`, and its `aws.env`. Unless
+/// the application has or had that API, a file of this name belongs to the user, and is not read.
+fn apis(
+    directory: &Path,
+    variables: &VariableFiles,
+    options: &FileOptions,
+) -> Result<(BTreeSet<Api>, AwsFile), DeploymentError> {
+    let former = variables.apis();
+    let mut apis = options
+        .apis
+        .iter()
+        .filter_map(|name| Api::named(name))
+        .collect::<BTreeSet<_>>();
+    let has_aws_file = apis.contains(&Api::Aws) || former.contains(&Api::Aws);
+    if !options.apis.iter().any(|name| name == "kes") {
+        apis.extend(former);
+    }
+
+    let aws_file = if has_aws_file {
+        AwsFile::read(directory)?
+    } else {
+        AwsFile::default()
+    };
+    Ok((apis, aws_file))
 }
 
 /// Returns the value of `--service-dir` in `options`, or else in the `service` file of `directory`.

@@ -4,8 +4,10 @@
 //! [`wanted`] derives the rules, [`trust`] chooses the servers and certificates, and
 //! [`credentials`] writes the directory.
 
+pub mod aws_file;
 pub mod client_kind;
 pub mod credentials;
+pub mod other_apis;
 pub mod outdated_sidecars;
 pub mod sidecar;
 pub mod trust;
@@ -29,6 +31,8 @@ pub struct FileOptions {
     pub service_dir: Option<String>,
     /// Values of `--endpoints`.
     pub endpoints: Vec<String>,
+    /// Values of `--api`. An API is added to the former ones, and `kes` removes those.
+    pub apis: Vec<String>,
     /// Receives the warnings and notes.
     pub notify: fn(Notice),
 }

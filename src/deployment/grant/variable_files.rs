@@ -25,6 +25,7 @@ use keswick_base::text::quoting::shell_word;
 use keswick_crypto::api_key::ApiKey;
 
 use super::client_kind::ClientKind;
+use super::other_apis::Api;
 use super::{FileOptions, sidecar};
 use crate::environment_file::{
     CERT_FILE, DEFAULT_KEY, EnvironmentFile, KEY_FILE, MINIO_CERTIFICATE_FILES, Value, VariableSet,
@@ -41,6 +42,9 @@ pub(super) const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
 /// Variable that keeps the value of `--endpoints` for a repeated command.
 pub(super) const ENDPOINTS_VARIABLE: &str = "KES_SERVICE_ENDPOINTS";
 
+/// Variable that keeps the values of `--api` for a repeated command.
+const APIS_VARIABLE: &str = "KES_SERVICE_APIS";
+
 /// Line with which MinIO encrypts uploads to buckets without a rule. A grant writes it only once,
 /// so that the operator can change or remove it.
 const AUTO_ENCRYPTION: &str = "MINIO_KMS_AUTO_ENCRYPTION=on";
@@ -49,7 +53,7 @@ const AUTO_ENCRYPTION: &str = "MINIO_KMS_AUTO_ENCRYPTION=on";
 const AWS_KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 
 /// The variables that `kes identity aws` prints.
-const AWS_VARIABLES: [&str; 2] = [AWS_KEY_ID, "AWS_SECRET_ACCESS_KEY"];
+pub(super) const AWS_VARIABLES: [&str; 2] = [AWS_KEY_ID, "AWS_SECRET_ACCESS_KEY"];
 
 /// The values of the generated variables.
 pub(super) struct Settings<'a> {
@@ -64,6 +68,8 @@ pub(super) struct Settings<'a> {
     pub(super) service_directory: Option<&'a str>,
     /// Value of `--endpoints`. Empty unless this or an earlier command has given it.
     pub(super) endpoints: &'a [String],
+    /// The APIs of `--api`, from this or an earlier command.
+    pub(super) apis: &'a BTreeSet<Api>,
 }
 
 /// The texts of the three files.
@@ -180,6 +186,12 @@ impl VariableFiles {
         }
     }
 
+    /// Returns the APIs that earlier commands have added with `--api`.
+    pub(super) fn apis(&self) -> BTreeSet<Api> {
+        let names = self.service.value(APIS_VARIABLE).unwrap_or_default();
+        names.split(',').filter_map(Api::named).collect()
+    }
+
     /// Returns the default keys of `env` and `service.env`, which differ if one file was edited.
     pub fn default_keys(&self) -> Vec<&str> {
         let keys = [self.shell.default_key(), self.service.default_key()];
@@ -216,8 +228,16 @@ impl VariableFiles {
         let kind = self.client_kind();
         let sets = kind.map_or(&[][..], |kind| kind.variable_sets(has_sidecar));
 
-        let mut names = vec![DEFAULT_KEY, DIRECTORY_VARIABLE, ENDPOINTS_VARIABLE];
+        let mut names = vec![
+            DEFAULT_KEY,
+            DIRECTORY_VARIABLE,
+            ENDPOINTS_VARIABLE,
+            APIS_VARIABLE,
+        ];
         names.extend(sets.iter().flat_map(|set| set.names()));
+        if self.apis().contains(&Api::Vault) {
+            names.extend(VariableSet::Vault.names());
+        }
         names
     }
 
@@ -424,6 +444,14 @@ fn service_values<'a>(settings: &'a Settings<'_>) -> Vec<(&'a str, SecretString)
     if !settings.endpoints.is_empty() {
         values.push((ENDPOINTS_VARIABLE, to_word(&settings.endpoints.join(","))));
     }
+    if !settings.apis.is_empty() {
+        let names = settings
+            .apis
+            .iter()
+            .map(|api| api.name())
+            .collect::<Vec<_>>();
+        values.push((APIS_VARIABLE, to_word(&names.join(","))));
+    }
     values
 }
 
@@ -447,7 +475,7 @@ fn may_keep_default_key_line(appended_part: &WrittenEnvironment, settings: &Sett
 
 /// Returns whether two files have the same lines, in any order, and give each variable the same
 /// value.
-fn has_same_lines(one: &WrittenEnvironment, other: &WrittenEnvironment) -> bool {
+pub(super) fn has_same_lines(one: &WrittenEnvironment, other: &WrittenEnvironment) -> bool {
     let [lines, other_lines] =
         [one, other].map(|file| text_of(file).lines().collect::<BTreeSet<_>>());
     lines == other_lines && one.values() == other.values()
@@ -466,7 +494,7 @@ fn tenant_file(service: &WrittenEnvironment) -> WrittenEnvironment {
 }
 
 /// Returns the `generated` parts, followed by the user's `lines`.
-fn join_lines(generated: &[&str], lines: &[&str]) -> WrittenEnvironment {
+pub(super) fn join_lines(generated: &[&str], lines: &[&str]) -> WrittenEnvironment {
     let lines = lines.iter().flat_map(|line| [line, "\n"]);
     let parts = generated.iter().copied().chain(lines).collect::<Vec<_>>();
     WrittenEnvironment(SecretString::new(parts.concat()))

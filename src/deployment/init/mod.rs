@@ -281,6 +281,7 @@ fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
         directory,
         sets: &[VariableSet::Kes],
         servers: &nodes.iter().map(PlannedNode::url).collect::<Vec<_>>(),
+        vault_server: None,
         api_key_file: ADMIN_KEY_FILE,
         ca_file: Some(SERVER_CERTIFICATES),
         default_key: None,

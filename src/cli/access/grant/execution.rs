@@ -8,6 +8,7 @@ use keswick_client::ClientError;
 use keswick_deployment::access::default_keys;
 use keswick_deployment::access::preset::default_key_rule;
 use keswick_deployment::grant::credentials::{ClientSettings, Written};
+use keswick_deployment::grant::other_apis::Api;
 use keswick_deployment::unchecked::Unchecked;
 
 use super::plan::Plan;
@@ -26,6 +27,10 @@ pub(super) struct Outcome {
     pub(super) changes: Vec<String>,
     /// Commands that load the credentials into the user's shell.
     pub(super) load_commands: Vec<String>,
+    /// The one URL of each API whose variables were written.
+    pub(super) api_urls: Vec<(Api, String)>,
+    /// What the user must do to turn the requested APIs on.
+    pub(super) api_steps: String,
     /// Why the default key is not protected. The command fails with it after its report.
     pub(super) default_key_failure: Option<Failure>,
 }
@@ -62,11 +67,14 @@ impl Grant<'_> {
         changes.extend(protections);
         let written = self.write_files(plan).await?;
         changes.extend(written.changes);
+        let api_steps = self.turn_on_apis(&plan.apis, &mut changes);
 
         Ok(Outcome {
             is_granted,
             changes,
             load_commands: written.load_commands,
+            api_urls: written.api_urls,
+            api_steps,
             default_key_failure,
         })
     }
@@ -174,6 +182,7 @@ impl Grant<'_> {
             kind,
             default_key,
             auto_encrypts,
+            apis: &plan.apis.settings,
         };
         let written = credentials.write(self.name, client, &plan.servers);
 

@@ -3,6 +3,7 @@
 //! The command can be repeated for an existing application. It then changes only what its flags ask
 //! for, but always updates the list of servers and the trusted certificates in the files.
 
+mod apis;
 mod execution;
 mod plan;
 mod report;
@@ -96,7 +97,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         kv,
         context,
     };
-    let plan = grant.plan(credentials).await?;
+    let plan = Box::pin(grant.plan(credentials)).await?;
     let outcome = grant.execute(&plan).await?;
     grant.report(&plan, outcome).await
 }
@@ -109,6 +110,7 @@ fn file_options(args: &GrantArgs) -> FileOptions {
         is_default_key_given: args.default_key.is_some(),
         service_dir: args.service_dir.clone(),
         endpoints: args.endpoints.clone(),
+        apis: args.api.clone(),
         notify: print_notice,
     }
 }

@@ -29,6 +29,7 @@ use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 
+use super::apis::Apis;
 use super::{Grant, find_servers, indented, usage, usual_directory};
 use crate::access::key_protection;
 use crate::failure::{Failure, OrFailure};
@@ -40,6 +41,7 @@ pub(super) struct Plan {
     pub(super) wanted: Wanted,
     pub(super) credentials: Credentials,
     pub(super) servers: Servers,
+    pub(super) apis: Apis,
     /// The default keys that MinIO has had so far, and that the wanted one replaces.
     pub(super) former_default_keys: BTreeSet<String>,
     /// Whether a policy of the application's name exists.
@@ -148,6 +150,7 @@ impl Grant<'_> {
         };
 
         Ok(Plan {
+            apis: self.check_apis(&credentials).await?,
             default_key_changes,
             withdraws_rights,
             overlaps,

@@ -5,9 +5,12 @@
 //! policy is *custom* if its rules are not those of a `--preset`. The *former files* are those with
 //! the settings that an earlier grant has written for the application.
 
-use keswick_base::os::system;
-use keswick_base::text::quoting::{Shell, quote, shell_word};
+use std::path::Path;
+
+use keswick_base::name::is_valid_name;
+use keswick_base::text::quoting::{quote, shell_word};
 use keswick_deployment::environment_file::DEFAULT_KEY;
+use keswick_deployment::grant::other_apis::Api;
 use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
 
@@ -17,7 +20,7 @@ use super::{Grant, indented, usual_directory};
 use crate::access::login_roles_of;
 use crate::connect::dev_trust;
 use crate::failure::Failure;
-use crate::terminal::output::{Output, print_labeled_error, print_note};
+use crate::terminal::output::{Output, print_labeled_error, print_note, print_stderr};
 use crate::unchecked::print_notice;
 use crate::unconfirmed;
 
@@ -54,23 +57,23 @@ impl Grant<'_> {
             });
             output.print_json(&report, /* may_indent */ true)?;
         } else if outcome.is_granted {
-            // For a new application, everything is new, so don't list the changes.
-            let is_new_application = plan.credentials.is_new && plan.is_first();
-            let changes = (!is_new_application).then_some(&outcome.changes[..]);
-            output.print(&self.summary(plan, changes, &outcome.load_commands))?;
-
-            if plan.credentials.sidecar.is_some() {
-                let is_further_identity = plan.credentials.is_new && !is_new_application;
-                output.print(&sidecar_steps(&directory, is_further_identity))?;
-            }
+            output.print(&(self.text(plan, &outcome) + &outcome.api_steps))?;
         } else {
             // The server has no cluster, so the user must add the policy to its configuration file.
             output.print(&self.configuration(&plan.wanted.rules))?;
         }
 
+        // Keep the steps out of the JSON and out of the section for the configuration.
+        if self.args.json || !outcome.is_granted {
+            print_stderr(&outcome.api_steps);
+        }
+
+        let has_aws_secret = outcome.api_urls.iter().any(|(api, _)| *api == Api::Aws);
         match outcome.default_key_failure {
             Some(failure) => Err(failure),
-            None if outcome.is_granted => confirmation,
+            None if outcome.is_granted => self
+                .check_aws_secret(&plan.apis, has_aws_secret)
+                .and(confirmation),
             None => Err(no_access(&directory)),
         }
     }
@@ -132,13 +135,40 @@ impl Grant<'_> {
         roles
     }
 
-    /// Formats the result as text. `changes` is `None` for a new application.
+    /// Formats the result and the next steps.
+    fn text(&self, plan: &Plan, outcome: &Outcome) -> String {
+        let credentials = &plan.credentials;
+        if outcome.changes.is_empty() && !credentials.is_new {
+            return format!(
+                "Identity {} has the policy {}.\nNothing has changed.\n",
+                self.identity,
+                quote(self.name)
+            );
+        }
+
+        // For a new application, everything is new, so don't list the changes.
+        let is_new_application = credentials.is_new && plan.is_first();
+        let changes = (!is_new_application).then_some(&outcome.changes[..]);
+        let mut text = self.summary(plan, changes, &outcome.load_commands);
+        text += &self.describe_apis(&outcome.api_urls);
+
+        if credentials.sidecar.is_some() {
+            text += &sidecar_steps(self.directory, credentials.service_directory.as_deref());
+            if credentials.is_new && !is_new_application {
+                text += "\nIf this API key replaces another one, restart sidecar and application\n\
+                         together. For MinIO, install the files on all hosts, and then\n\
+                         restart all at once. In Kubernetes, give the Secrets new names.\n";
+            }
+        }
+        text
+    }
+
+    /// Formats the rights, the changes and the files. `changes` is `None` for a new application.
     fn summary(&self, plan: &Plan, changes: Option<&[String]>, load_commands: &[String]) -> String {
         let wanted = &plan.wanted;
         let client = wanted.kind.description(plan.credentials.sidecar.is_some());
         let changes = match changes {
             None => "",
-            Some([]) => "Nothing has changed.\n",
             Some(changes) if wanted.may_be_minio() => &format!(
                 "Changes; restart the object store if its files or its access have changed:\n\n\
                  {}\n",
@@ -158,9 +188,9 @@ impl Grant<'_> {
         let default_key_section = wanted.default_key.as_ref().map_or_else(String::new, |key| {
             format!(
                 "MinIO's default key is '{key}'.\n\
-                 Give each bucket an encryption rule unless it has one, so that it never gets \
-                 plain text:\n\n    {}\n\n",
-                command_for_missing_rule(key)
+                 When MinIO runs, give each bucket an encryption rule, so that it never gets plain \
+                 text.\nIf clients compare ETags, first see deploy/minio.md.\n\n    \
+                 kes diagnose --store ALIAS --add-rules\n\n"
             )
         });
 
@@ -194,21 +224,6 @@ impl Grant<'_> {
     }
 }
 
-/// Returns the command that gives a bucket an encryption rule with `key`, unless it has a rule.
-fn command_for_missing_rule(key: &str) -> String {
-    let rule = "mc encrypt info --json ALIAS/BUCKET";
-    let set = format!(
-        "mc encrypt set sse-kms {} ALIAS/BUCKET",
-        system::SHELL.word(key)
-    );
-    match system::SHELL {
-        Shell::Posix => format!("[[ $({rule}) =~ ConfigurationNotFound ]] &&\n      {set}"),
-        Shell::PowerShell => {
-            format!("if (({rule}) -match 'ConfigurationNotFound') {{\n      {set} }}")
-        }
-    }
-}
-
 /// Explains why the credentials in `directory` have no access at a server without a cluster.
 fn no_access(directory: &str) -> Failure {
     if dev_trust::has_used_development_key() {
@@ -223,17 +238,30 @@ fn no_access(directory: &str) -> Failure {
     ))
 }
 
-/// Returns what the user has to do with `directory`. `is_further_identity` says whether the
-/// application may already run with another identity.
-fn sidecar_steps(directory: &str, is_further_identity: bool) -> String {
-    let mut text = format!(
-        "\nRun the sidecar on each of the application's hosts:\n\n    kes sidecar {}\n",
-        shell_word(directory)
-    );
-    if is_further_identity {
-        text += "\nIf this API key replaces another one, restart sidecar and application\n\
-                 together. For MinIO, install the files on all hosts, and then\n\
-                 restart all at once. In Kubernetes, give the Secrets new names.\n";
+/// Returns how to start the sidecar of `directory`, which the hosts get as `service_directory`.
+fn sidecar_steps(directory: &Path, service_directory: Option<&str>) -> String {
+    let Some(target) = service_directory.map(|path| path.trim_end_matches('/')) else {
+        return format!(
+            "\nRun the sidecar beside the application:\n\n    kes sidecar {}\n",
+            shell_word(&directory.to_string_lossy())
+        );
+    };
+
+    let copy = shell_word(&directory.file_name().unwrap_or_default().to_string_lossy());
+    // The unit `kes-sidecar@NAME` runs the sidecar of `/etc/kes-access/NAME`.
+    match target
+        .strip_prefix("/etc/kes-access/")
+        .filter(|name| is_valid_name(name))
+    {
+        Some(name) => format!(
+            "\nCopy {copy} to each of the application's hosts, and start the sidecar there:\n\n    \
+             sudo install -D -o kes -g kes -m 0600 -t {target} {copy}/*\n    \
+             sudo chmod 0644 {target}/sidecar.crt\n    \
+             sudo systemctl enable --now kes-sidecar@{name}\n"
+        ),
+        None => format!(
+            "\nCopy {copy} to {target} on each of the application's hosts, and run the sidecar \
+             there:\n\n    kes sidecar {target}\n"
+        ),
     }
-    text
 }
