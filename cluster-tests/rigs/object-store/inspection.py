@@ -386,6 +386,8 @@ def default_key(site: Site) -> None:
     """MinIO starts after its default key was replaced, and after its former default key was removed."""
     shell("mc encrypt set sse-s3 store/auto")
     client.put("auto/sse-s3")
+    # Let MinIO create its default key again.
+    shell("kes policy show --json minio | jq '{allow}' >minio.json; kes policy create --force minio minio.json")
     shell("kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default")
     Report("store/rule").finding("store_key_unusable")
 
