@@ -1,6 +1,6 @@
 # Makes the hosts equal to a directory of `kes init --hosts`. See deploy/cluster.md in the manual.
 #
-#     ansible-playbook -i kes-cluster/inventory.yml deploy.yml [-e kes_package=FILE] [--check]
+#     ansible-playbook -i kes-cluster/inventory.yml deploy.yml [-e kes_package=FILE] [-e kes_replace=NAME] [--check]
 ---
 - name: Deploy the files
   ansible.builtin.import_playbook: roles/update-hosts.yml

@@ -47,6 +47,15 @@ impl Hosts {
         self.nodes.push(node.expect("a process"));
     }
 
+    /// Kills the node that was started last, and starts it on an empty host `number`.
+    pub(super) fn reinstall_last(&mut self, number: u16) {
+        let mut node = self.nodes.pop().expect("a node");
+        node.kill().expect("a running node");
+        node.wait().expect("a process");
+        self.succeeds(&format!("rm -r host{number}"));
+        self.start_node(number);
+    }
+
     /// Runs `script`, which must succeed, and returns its output and its errors.
     #[track_caller]
     pub(super) fn succeeds(&self, script: &str) -> String {

@@ -1,5 +1,6 @@
 //! Tests of `kes cluster replace`.
 
+use super::hosts::Hosts;
 use crate::commands::new_cluster::NewCluster;
 use crate::harness::server::Server;
 
@@ -67,4 +68,21 @@ fn a_repetition_finishes_the_join_and_another_site_is_refused() {
     let printed = cluster.succeeds(&format!("kes cluster remove node3; {REPLACE}"));
     assert!(printed.contains("which is a voter"), "{printed}");
     cluster.succeeds("kes reload");
+}
+
+#[test]
+fn the_playbook_replaces_only_a_named_member_without_data() {
+    let mut hosts = Hosts::start();
+    let complete = "kes cluster deploy-step complete --replace=";
+    hosts.succeeds("kes key create k");
+    hosts.reinstall_last(3);
+
+    for other in ["", "node2"] {
+        hosts.fails(&format!("{complete}{other}"), "add '-e kes_replace=node3'");
+    }
+
+    let replace = format!("{complete}node3 2>/dev/null");
+    assert_eq!(hosts.succeeds(&replace), "replaced the member node3\n");
+    assert_eq!(hosts.succeeds(&replace), "");
+    hosts.succeeds(r#"kes cluster status --wait; kes key dek --server "${KES_SERVER##*,}" k"#);
 }

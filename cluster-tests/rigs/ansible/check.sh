@@ -201,11 +201,16 @@ growth() {
 
 lost_host() {
     destroy 3 && boot 3
-    ! follow operate/members.md 'Replace a member' 1 || fail "the playbook has accepted a member without its data"
-    grep -q 'Error: node3 is not healthy: it lacks its data' last.log || fail "the playbook has waited: $(last_lines)"
-    follows operate/members.md 'Replace a member' 2 3
-    changes_no_host succeeds deploy
+    follows operate/members.md 'Replace a member' 1 2
+    changes_no_host succeeds deploy -e kes_replace=node3
+    [ "$(grep -c ' changed=0 ' last.log)" = 3 ] || fail "the second run reports changes"
     are_equal 1 2 3
+
+    step "a volume that is not mounted"
+    on 3 "sh -c 'systemctl stop kes && mv /var/lib/kes/data /srv'"
+    stops_with '"msg": "Error: node3 is not healthy: it lacks its data.*kes_replace=node3' deploy
+    on 3 "sh -c 'systemctl stop kes && rm -rf /var/lib/kes/data && mv /srv/data /var/lib/kes'"
+    succeeds deploy
 }
 
 dead_host() {

@@ -38,6 +38,7 @@ pub(super) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
         timeout: Duration::from_secs(args.timeout),
         display: WAIT_DISPLAY,
         may_interrupt: args.serving == "restart",
+        lost_member: args.replace.as_deref().filter(|name| !name.is_empty()),
     };
 
     // Only some steps need `--node`, so this error is returned only by those steps.

@@ -49,6 +49,9 @@ pub struct Steps<'a> {
     /// Whether the operator allows a restart that may interrupt clients, because the node serves
     /// requests while other nodes don't. The playbook variable `kes_restart_serving` sets this.
     pub may_interrupt: bool,
+    /// Name of the member whose data the operator has declared lost, in the playbook variable
+    /// `kes_replace`. The playbook can't tell lost data from a volume that is not mounted.
+    pub lost_member: Option<&'a str>,
 }
 
 impl Steps<'_> {
@@ -244,8 +247,8 @@ impl Steps<'_> {
         self.nodes.confirm(node)
     }
 
-    /// Adds the new nodes, waits for all members, and saves the cluster's ID in the directory.
-    /// Returns one line for each change.
+    /// Replaces the lost member, adds the new nodes, waits for all members, and saves the cluster's
+    /// ID in the directory. Returns one line for each change.
     pub async fn complete(&self) -> Result<String, DeploymentError> {
         let mut deployed = Deployed::read(self.nodes.directory)?;
         if deployed.awaits_restore && deployed.restore.as_ref().is_none_or(|plan| !plan.is_begun) {
@@ -254,6 +257,11 @@ impl Steps<'_> {
         let RunningCluster { client, status, .. } = self.await_quorum().await?;
 
         let mut changes = String::new();
+        if let Some(name) = self.lost_member
+            && self.replace(&client, &status, name).await?
+        {
+            changes += &format!("replaced the member {name}\n");
+        }
         for node in self.nodes.live_configs() {
             let record = deployed.node(&node.name());
             let request = JoinRequest {
@@ -291,6 +299,29 @@ impl Steps<'_> {
         Ok(changes)
     }
 
+    /// Replaces the member `name` with the empty node on its host. Returns whether the member
+    /// differs from the status `before`, which it doesn't if it has its data.
+    async fn replace(
+        &self,
+        client: &Client,
+        before: &ClusterStatus,
+        name: &str,
+    ) -> Result<bool, DeploymentError> {
+        let replace = async || {
+            client.replace_member(name).await?;
+            Ok(client.cluster_status().await?)
+        };
+        let after = wait_until("Replacing the member", self.timeout, self.display, replace)
+            .await
+            .map_err(|error| {
+                DeploymentError::Refused(format!("failed to replace {name}: {error}"))
+            })?;
+
+        let [old, new] = [before, &after]
+            .map(|status| status.member(name).map(|member| (&member.id, member.voter)));
+        Ok(old != new)
+    }
+
     /// Waits until all members on live hosts are healthy. Fails at once if one of them lacks its
     /// data, because only the operator can repair that.
     pub(super) async fn await_health(&self) -> Result<(), DeploymentError> {
@@ -309,8 +340,16 @@ impl Steps<'_> {
         };
 
         let cluster = self.await_cluster(reason_to_wait).await?;
-        match unhealthy_members(&cluster.status, dead) {
-            Some(problems) => Err(DeploymentError::Refused(problems)),
+        match cluster
+            .status
+            .members
+            .iter()
+            .find(|member| lacks_data(member))
+        {
+            Some(MemberStatus { name, .. }) => Err(DeploymentError::Refused(format!(
+                "{name} is not healthy: it lacks its data. Mount its volume. If the data is lost, \
+                 add '-e kes_replace={name}'"
+            ))),
             None => Ok(()),
         }
     }

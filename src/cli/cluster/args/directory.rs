@@ -95,6 +95,9 @@ pub(crate) struct DeployStepArgs {
     /// Nodes whose hosts are left out
     #[arg(long, value_name = "NAMES")]
     pub(crate) dead: Option<String>,
+    /// Member to replace, because its data is lost
+    #[arg(long, value_name = "NAME")]
+    pub(crate) replace: Option<String>,
     /// Whether to 'restart' or 'keep' a node that serves while others do not
     #[arg(long, value_name = "ACTION", value_parser = ["keep", "restart"], default_value = "keep")]
     pub(crate) serving: String,

@@ -9,6 +9,8 @@ kes_access: backup-access
 kes_keep: ""
 # Names of the hosts that deploy.yml leaves out, separated by commas.
 kes_dead_hosts: ""
+# Name of a member whose data is lost. deploy.yml replaces it with the empty node on its host.
+kes_replace: ""
 # Whether deploy.yml may restart a node that still decrypts, or holds key shares, while the cluster is not healthy.
 kes_restart_serving: false
 # Seconds to wait for a node or for the cluster.

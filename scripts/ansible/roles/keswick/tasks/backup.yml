@@ -74,3 +74,10 @@
     argv: [sh, -c, systemctl start kes-backup.service || ! journalctl --unit kes-backup --lines 4 --output cat >&2]
   become: true
   changed_when: false
+  register: kes_job_run
+  failed_when: false
+
+- name: Check the job
+  ansible.builtin.import_tasks: report.yml
+  vars:
+    kes_result: "{{ kes_job_run }}"

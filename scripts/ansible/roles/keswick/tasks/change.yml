@@ -8,10 +8,6 @@
     kes_started: {}
 
 - name: Put the files to use
-  vars:
-    kes_asks_for_restart: "{{ kes_reloaded.stdout | default('') == 'restart' }}"
-    kes_needs_restart: "{{ kes_asks_for_restart and kes_checked.stdout | default('') != 'unneeded' }}"
-    kes_is_repair: "{{ kes_checked.stdout | default('') == 'repair' }}"
   block:
     - name: Write the files
       ansible.builtin.import_tasks: script.yml
@@ -25,22 +21,25 @@
         kes_was_running: "{{ 'running' in kes_ran.stdout_lines }}"
 
     - name: Reload the node
-      ansible.builtin.command:
-        argv: "{{ kes_step + ['reload'] }}"
-      delegate_to: localhost
-      become: false
-      register: kes_reloaded
-      changed_when: true
+      ansible.builtin.import_tasks: step.yml
+      vars:
+        kes_step_name: reload
       when: kes_was_running
 
+    - name: Note whether the node asks for a restart
+      ansible.builtin.set_fact:
+        kes_asks_for_restart: "{{ kes_stepped.stdout | default('') == 'restart' }}"
+
     - name: Check that the node may be restarted
-      ansible.builtin.command:
-        argv: "{{ kes_step + ['check-restart'] }}"
-      delegate_to: localhost
-      become: false
-      register: kes_checked
-      changed_when: false
+      ansible.builtin.import_tasks: step.yml
+      vars:
+        kes_step_name: check-restart
       when: kes_asks_for_restart
+
+    - name: Note the kind of restart
+      ansible.builtin.set_fact:
+        kes_needs_restart: "{{ kes_asks_for_restart and kes_stepped.stdout | default('') != 'unneeded' }}"
+        kes_is_repair: "{{ kes_stepped.stdout | default('') == 'repair' }}"
 
     - name: Start the service
       ansible.builtin.systemd:
@@ -52,11 +51,9 @@
       when: kes_needs_restart or not kes_was_running
 
     - name: Wait until the node responds
-      ansible.builtin.command:
-        argv: "{{ kes_step + ['await-start'] }}"
-      delegate_to: localhost
-      become: false
-      changed_when: false
+      ansible.builtin.import_tasks: step.yml
+      vars:
+        kes_step_name: await-start
       when: kes_is_repair or not kes_was_running
 
     - name: Wait for the node

@@ -1,10 +1,12 @@
 ---
 - name: Compare the snapshot with the one that 'kes init' has checked
-  ansible.builtin.command:
-    argv: "{{ kes_step + ['describe-restore'] }}"
-  delegate_to: localhost
-  become: false
+  ansible.builtin.import_tasks: step.yml
+  vars:
+    kes_step_name: describe-restore
   run_once: true
-  register: kes_restore
-  changed_when: false
   check_mode: false
+
+- name: Keep the text for the final report
+  ansible.builtin.set_fact:
+    kes_restore: "{{ kes_stepped }}"
+  run_once: true

@@ -13,3 +13,9 @@
   become: true
   register: kes_installed
   changed_when: kes_installed.stdout != "unchanged"
+  failed_when: false
+
+- name: Check the installation
+  ansible.builtin.import_tasks: report.yml
+  vars:
+    kes_result: "{{ kes_installed }}"

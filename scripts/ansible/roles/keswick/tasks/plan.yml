@@ -16,14 +16,17 @@
   when: inventory_hostname in kes_dead
 
 - name: Change the cluster
-  ansible.builtin.command:
-    argv: "{{ kes_step + [kes_first_step] }}"
-  delegate_to: localhost
-  become: false
+  ansible.builtin.import_tasks: step.yml
+  vars:
+    kes_step_name: "{{ kes_first_step }}"
   run_once: true
-  register: kes_changes
-  changed_when: kes_changes.stdout != ""
   when: kes_first_step != ""
+
+- name: Keep the changes for the final report
+  ansible.builtin.set_fact:
+    kes_changes: "{{ kes_stepped }}"
+  run_once: true
+  when: kes_first_step == "restore"
 
 - name: Check the access to the host
   ansible.builtin.ping:

@@ -1,10 +1,8 @@
 ---
 - name: Wait until the node serves again
-  ansible.builtin.command:
-    argv: "{{ kes_step + ['await-restart'] }}"
-  delegate_to: localhost
-  become: false
-  changed_when: false
+  ansible.builtin.import_tasks: step.yml
+  vars:
+    kes_step_name: await-restart
 
 - name: Let the clients return to the node
   ansible.builtin.wait_for:

@@ -1,10 +1,8 @@
 ---
 - name: Check that the other nodes are healthy
-  ansible.builtin.command:
-    argv: "{{ kes_step + ['check-others'] }}"
-  delegate_to: localhost
-  become: false
-  changed_when: false
+  ansible.builtin.import_tasks: step.yml
+  vars:
+    kes_step_name: check-others
 
 - name: Install the package
   ansible.builtin.import_tasks: package.yml

@@ -11,6 +11,7 @@ kes_step:
   - --timeout={{ kes_timeout }}
   - --node={{ inventory_hostname }}
   - --dead={{ kes_dead | join(',') }}
+  - --replace={{ kes_replace }}
   - --serving={{ 'restart' if kes_restart_serving | bool else 'keep' }}
 kes_package_path: "{{ kes_package and kes_package | expanduser | realpath }}"
 kes_access_path: "{{ kes_access | expanduser | realpath }}"
