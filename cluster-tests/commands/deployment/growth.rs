@@ -106,6 +106,30 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
 }
 
 #[test]
+fn the_printed_commands_for_hosts_are_those_of_the_manual() {
+    let manual = include_str!("../../../src/docs/deploy/cluster.md");
+    let printed = NewCluster::init(1)
+        .succeeds("kes init --hosts a.test; kes cluster add --files-only --host b.test node2")
+        .replace("=FILE", "=keswick.deb")
+        .replace("/node2/*", "/node1/*");
+    assert!(!printed.contains("'data'"), "{printed}");
+
+    // The other indented lines describe files.
+    let commands = printed
+        .lines()
+        .filter(|line| line.starts_with("    ") && !line.starts_with("    kes-cluster/"))
+        .map(|line| line.trim_end_matches("&&").trim())
+        .collect::<Vec<_>>();
+    assert_eq!(commands.len(), 8, "{printed}");
+    for command in commands {
+        let is_shown = ['\n', '`']
+            .iter()
+            .any(|end| manual.contains(&format!("{command}{end}")));
+        assert!(is_shown, "{command}");
+    }
+}
+
+#[test]
 fn a_node_on_another_host_is_refused_with_the_way_to_three_hosts() {
     let cluster = NewCluster::init_with_snapshots(1, &[]);
     cluster.fails(

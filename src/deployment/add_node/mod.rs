@@ -37,7 +37,7 @@ use crate::directory::node_config::NodeConfig;
 use crate::directory::refused;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::init::instructions::start_command;
+use crate::init::instructions::{CLEANUP_ADVICE, HOST_PREPARATION, start_command};
 use crate::init::root_key_report;
 use crate::notice::{warn_all, with_warnings};
 use crate::unchecked::Notice;
@@ -365,31 +365,40 @@ fn warn_if_site_is_unknown(member: &MemberStatus, nodes: &[NodeConfig], notify: 
 /// Returns how to start `node`. `directory` is quoted for a shell.
 fn start_instructions(node: &PlannedNode, directory: &str, files_only: bool) -> String {
     let name = &node.name;
-    let start = start_command(node, directory);
-    let repeat = "Then repeat this command without '--files-only'.\n";
-
-    let steps = if !files_only {
-        format!("Start the node, unless it runs:\n\n{start}\n")
-    } else if is_service(node) {
-        format!(
-            "Install and add the node with Ansible:\n\n    {} -e kes_package=FILE\n\n\
-             Or start it by hand:\n\n{start}\n{repeat}",
-            deploy_command(directory)
-        )
+    let command = start_command(node, directory);
+    let mut steps = if is_service(node) {
+        format!("Unless the node runs, {HOST_PREPARATION}:\n\n{command}\n{CLEANUP_ADVICE}")
     } else {
-        format!("Start the node, unless it runs:\n\n{start}\n{repeat}")
+        format!("Start the node, unless it runs:\n\n{command}\n")
     };
+
+    if files_only {
+        steps += "Then repeat this command without '--files-only'.\n";
+    }
+    if files_only && is_service(node) {
+        steps = format!(
+            "Install and add the node with Ansible:\n\n    {} -e kes_package=FILE\n\n\
+             {}\nOr do it by hand.\n{steps}",
+            deploy_command(directory),
+            client_steps(directory)
+        );
+    }
     format!("The files of {name} are in {directory}/{name}. {steps}")
+}
+
+/// Returns the steps that follow each addition. `directory` is quoted for a shell.
+fn client_steps(directory: &str) -> String {
+    format!(
+        "To use it too, load the new list of servers: . {directory}/admin.env\n\
+         To give an application that list, repeat 'kes access grant APPLICATION', and restart \
+         it.\n\
+         Copy {directory} to a safe place again.\n"
+    )
 }
 
 /// Returns what remains to be done after `node` has joined. `directory` is quoted for a shell.
 fn next_steps(node: &PlannedNode, directory: &str, clients_need_certificate: bool) -> String {
-    let mut text = format!(
-        "Added {}. To use it too, load the new list of servers: . {directory}/admin.env\n\
-         To give an application that list, repeat 'kes access grant APPLICATION', and restart \
-         it.\n",
-        node.name
-    );
+    let mut text = format!("Added {}. {}", node.name, client_steps(directory));
     if clients_need_certificate {
         text +=
             &format!("Clients reject the node until they have the new {SERVER_CERTIFICATES}.\n");

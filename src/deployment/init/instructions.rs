@@ -1,11 +1,19 @@
-//! The next steps that `kes init` tells the operator.
+//! The next steps that `kes init` tells the operator. They are those of deploy/cluster.md.
 
 use keswick_base::text::quoting::shell_word;
 
 use super::from_directory::Prepared;
-use crate::directory::POSTPONED_MARKER;
 use crate::directory::inventory::{deploy_command, playbook_command};
 use crate::directory::layout::PlannedNode;
+use crate::directory::{DEFAULT_DIRECTORY, POSTPONED_MARKER};
+
+/// What the operator must do on the host of a service before its [`start_command`].
+pub(crate) const HOST_PREPARATION: &str =
+    "install the package, and copy the node's folder into ~/kes-cluster/";
+
+/// Advice for the end of an installation by hand.
+pub(crate) const CLEANUP_ADVICE: &str =
+    "Afterwards, delete each folder that you have copied to a host, because it has secrets.\n";
 
 /// Returns the command that starts `node`. `directory` is quoted for a shell.
 pub(crate) fn start_command(
@@ -17,9 +25,9 @@ pub(crate) fn start_command(
     match home {
         Some(_) => format!("    kes server --config {directory}/{name}/config.yml\n"),
         None => format!(
-            "  On {host}:\n    \
-             sudo install --backup=numbered -o kes -g kes -m 0600 {directory}/{name}/* /etc/kes/ \
-             && sudo systemctl enable --now kes\n"
+            "  On {host}, in ~:\n    \
+             sudo install --backup=numbered -o kes -g kes -m 0600 kes-cluster/{name}/* /etc/kes/ \
+             &&\n        sudo systemctl enable --now kes\n"
         ),
     }
 }
@@ -41,47 +49,54 @@ fn start_steps(nodes: &[PlannedNode], directory: &str, with_ansible: &str) -> St
         .iter()
         .map(|node| start_command(node, directory))
         .collect::<String>();
-    let place = match nodes[0].home {
-        Some(_) => "in a terminal of its own",
-        None => "on its machine, with the package and a copy of the node's directory",
-    };
-    let with_ansible = match nodes[0].home {
-        Some(_) => String::new(),
-        None => format!("{with_ansible}Or do it by hand:\n\n"),
+    let first_step = match nodes[0].home {
+        Some(_) => "1. Start each node in a terminal of its own:",
+        None => &format!("{with_ansible}Or do it by hand:\n\n1. On each host, {HOST_PREPARATION}:"),
     };
     format!(
-        "{with_ansible}1. Start each node {place}:\n\n{starts}\n\
+        "{first_step}\n\n{starts}\n\
          2. Use the cluster as the admin:\n\n    \
          . {directory}/admin.env && kes cluster status --wait\n\n"
     )
 }
 
 fn save_id_step(nodes: &[PlannedNode], directory: &str) -> String {
-    let command = match nodes[0].home {
-        Some(_) => &format!(":\n\n    kes cluster save-id {directory}"),
-        None => {
-            ".\n   Run this on each machine, with the ID that 'kes cluster status' shows \
-             now:\n\n    \
-             sudo kes cluster save-id --id ID /etc/kes/config.yml"
-        }
+    let argument = match directory {
+        DEFAULT_DIRECTORY => "",
+        _ => &format!(" {directory}"),
     };
-    format!("Save the cluster's ID, so that a node without its data cannot start empty{command}\n")
+    let host_steps = match nodes[0].home {
+        Some(_) => "",
+        None => &format!("\n   Then copy and install the files again.\n   {CLEANUP_ADVICE}"),
+    };
+    format!(
+        "Save the cluster's ID, so that a node without its data cannot start empty:\n\n    \
+         kes cluster save-id{argument}\n{host_steps}"
+    )
 }
 
 /// Returns what was written, and the next commands. `directory` is quoted for a shell.
 pub(super) fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
+    // A service has its data and its snapshots on its host.
+    let local_advice = match nodes[0].home {
+        Some(_) => {
+            "Leave out the nodes' folders 'data' and 'snapshots', and store snapshots apart from \
+             the root key.\n"
+        }
+        None => "",
+    };
+    let with_ansible = deployment(directory) + "Then do only step 2 below. ";
+
     format!(
         "Created {directory}. Copy it to a safe place, and again after each change: a restore \
          needs it.\n\
-         Leave out the nodes' folders 'data' and 'snapshots', and store snapshots apart from the \
-         root key.\n\
-         Keep the copy secret, above all these files:\n\n    \
+         {local_advice}Keep the copy secret, above all these files:\n\n    \
          {directory}/node1/root.key   encrypts all keys and snapshots; without it, they are \
          lost\n    \
          {directory}/admin.apikey     permits everything\n    \
          {directory}/authority.key    signs the certificates that clients trust; no node or client \
          needs it\n\n{}3. {}",
-        start_steps(nodes, directory, &deployment(directory)),
+        start_steps(nodes, directory, &with_ansible),
         save_id_step(nodes, directory)
     )
 }
@@ -108,9 +123,7 @@ pub(super) fn restore_instructions(
     let enable = format!("sed -i.postponed 's/^{POSTPONED_MARKER}//'");
     let machine_steps = match nodes[0].home {
         Some(_) => "",
-        None => {
-            &format!("  On each machine:\n    sudo {enable} /etc/kes/config.yml\n  Then here:\n")
-        }
+        None => "\n   Copy and install the files again, and delete the copies. Then:\n\n",
     };
     // Settings that create keys were commented out with the marker, because a restore needs an
     // empty cluster. The last step removes the marker.
