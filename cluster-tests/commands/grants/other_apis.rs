@@ -80,6 +80,13 @@ fn the_aws_secret_needs_the_deployed_api_and_the_configured_admin() {
     has_current_secret("app-access");
     cluster.succeeds("! grep AWS_ app-access/{env,service.env}");
 
+    // The key of the secrets doesn't keep an auditor from listing the others.
+    prints(
+        &cluster,
+        "kes access grant audit --preset auditor; (. audit-access/env; kes key ls --long)",
+        "own key \"aws-kms-clients\" is left out",
+    );
+
     // Any admin can update the other settings. The user's region and lines stay.
     cluster.succeeds(
         "sed -i s/us-east-1/eu-west-1/ app-access/aws.env; echo OWN=1 >>app-access/aws.env",

@@ -5,9 +5,11 @@ mod unused;
 
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
+use keswick_deployment::access::rights::Rights;
 use keswick_deployment::concurrent_reads::keys::describe_each;
 use keswick_wire::error::{KEY_NOT_FOUND, NOT_ALLOWED};
 use keswick_wire::key::KeyDescription;
+use keswick_wire::routes;
 
 use self::printer::Printer;
 use self::unused::UnusedFilter;
@@ -33,8 +35,8 @@ pub(super) async fn run(
             print_note(&format!("the deleted key {} is left out", quote(name)));
             Ok(())
         }
-        // A named admin is denied only the keys that the server reserves for itself.
-        Err(error) if error.is_api(403, NOT_ALLOWED) && is_admin(client).await => {
+        // The user's rights allow the request, so the server reserves this key for itself.
+        Err(error) if error.is_api(403, NOT_ALLOWED) && may_describe(client, name).await => {
             print_note(&format!("the server's own key {} is left out", quote(name)));
             Ok(())
         }
@@ -46,6 +48,8 @@ pub(super) async fn run(
     filter.map_or(Ok(()), UnusedFilter::report_unknown)
 }
 
-async fn is_admin(client: &Client) -> bool {
-    client.describe_self().await.is_ok_and(|user| user.admin)
+async fn may_describe(client: &Client, name: &str) -> bool {
+    Rights::of(client)
+        .await
+        .is_ok_and(|rights| rights.require(routes::KEY_DESCRIBE, name).is_ok())
 }
