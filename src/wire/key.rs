@@ -80,6 +80,17 @@ pub struct KeyDescription {
     pub public_keys: Vec<VersionPublicKey>,
 }
 
+impl KeyDescription {
+    /// Returns the version with which the key encrypts or signs. Returns `None` if the description
+    /// lists no versions, because the key was never rotated.
+    pub fn current_version(&self) -> Option<&KeyVersionDescription> {
+        self.versions
+            .iter()
+            .filter(|version| version.state != KeyState::Added)
+            .max_by_key(|version| version.version)
+    }
+}
+
 /// State of a key, or of one of its versions. A whole key is only enabled or disabled.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]

@@ -482,7 +482,7 @@ pub(crate) struct KeyListArgs {
     /// List removed keys that can be restored
     #[arg(long)]
     pub(crate) deleted: bool,
-    /// Show when each key was last used
+    /// Show the version, schedule, protection and last use of each key
     #[arg(short, long, conflicts_with_all = ["deleted", "quiet"])]
     pub(crate) long: bool,
     /// List the keys that were not used for this time, such as 90d; exit with 1 if that is unknown

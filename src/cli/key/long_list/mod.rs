@@ -1,4 +1,4 @@
-//! `kes key ls --long` and `--unused`, which show when keys were last used.
+//! `kes key ls --long` and `--unused`, which describe each key.
 
 mod printer;
 mod unused;

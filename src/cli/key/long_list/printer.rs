@@ -7,6 +7,7 @@ use keswick_wire::key::KeyDescription;
 
 use crate::failure::Failure;
 use crate::key::args::KeyListArgs;
+use crate::key::removed_keys::format_hours;
 use crate::key::status::last_use_text;
 use crate::terminal::output::{Output, json};
 use crate::terminal::time;
@@ -29,10 +30,10 @@ enum Format {
     Json { is_empty: bool },
     /// One name on each line.
     Names,
-    /// The two columns that scripts read: the name and the last use.
+    /// The two columns that scripts read, the name and the last use, followed by further facts.
     Columns { name_width: usize },
     /// A table whose widths depend on all of its rows, so it is printed at the end.
-    Table(Vec<[String; 4]>),
+    Table(Vec<[String; 6]>),
 }
 
 impl Printer {
@@ -70,7 +71,7 @@ impl Printer {
             }
             Format::Names => self.pending += &format!("{}\n", escape_for_display(&key.name)),
             Format::Columns { name_width } => self.pending += &columns(&key, *name_width),
-            Format::Table(rows) => rows.push(table_row(key)),
+            Format::Table(rows) => rows.push(table_row(&key)),
         }
 
         if self.flushed_at.elapsed() >= FLUSH_INTERVAL {
@@ -88,7 +89,7 @@ impl Printer {
             Format::Json { .. } => self.pending + "]\n",
             Format::Names | Format::Columns { .. } => self.pending,
             Format::Table(rows) => {
-                let header = ["Key", "Created", "State", "Last use"];
+                let header = ["Key", "Created", "Version", "Schedule", "State", "Last use"];
                 self.output.table(header, rows.into_iter())
             }
         };
@@ -96,31 +97,45 @@ impl Printer {
     }
 }
 
-/// Formats the line for scripts. The state follows the two columns, unless the key is enabled.
+/// Formats the line for scripts. The two columns are followed by each fact in which the key differs
+/// from a new one.
 fn columns(key: &KeyDescription, name_width: usize) -> String {
+    let facts = [
+        (!key.state.is_enabled()).then(|| key.state.name().to_owned()),
+        key.current_version()
+            .map(|current| format!("version {}", current.version)),
+        schedule(key).map(|interval| format!("every {interval}")),
+        key.deletion_protected.then(|| "protected".to_owned()),
+    ];
+    let facts = facts
+        .into_iter()
+        .flatten()
+        .map(|fact| format!("  {}", escape_for_display(&fact)))
+        .collect::<String>();
+
     let name = escape_for_display(&key.name);
     let last_use = last_use_text(key.last_use.as_ref());
-    if key.state.is_enabled() {
-        format!("{name:<name_width$}  {last_use}\n")
-    } else {
-        let state = escape_for_display(key.state.name());
-        format!("{name:<name_width$}  {last_use}  {state}\n")
-    }
+    format!("{name:<name_width$}  {last_use}{facts}\n")
 }
 
-fn table_row(key: KeyDescription) -> [String; 4] {
-    let state = if !key.state.is_enabled() {
-        key.state.name()
-    } else if key.deletion_protected {
-        "protected"
-    } else {
-        ""
-    };
+fn table_row(key: &KeyDescription) -> [String; 6] {
+    let states = [
+        (!key.state.is_enabled()).then(|| key.state.name()),
+        key.deletion_protected.then_some("protected"),
+    ];
+    let version = key.current_version().map_or(1, |current| current.version);
 
     [
-        key.name,
+        key.name.clone(),
         time::format_in_server_zone(&key.created_at),
-        state.to_owned(),
+        version.to_string(),
+        schedule(key).unwrap_or_default(),
+        states.into_iter().flatten().collect::<Vec<_>>().join(","),
         last_use_text(key.last_use.as_ref()),
     ]
+}
+
+/// Formats the time between two scheduled rotations. Returns `None` for a key without a schedule.
+fn schedule(key: &KeyDescription) -> Option<String> {
+    Some(format_hours(key.rotate_every_hours?.into()))
 }
