@@ -60,3 +60,28 @@ async fn a_long_listing_names_the_keys_that_it_cannot_describe() {
     assert!(errors.contains(r#"key "deleted" is left out"#), "{errors}");
     assert!(errors.contains(r#"describe key "malformed""#), "{errors}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn an_overview_reads_keys_only_with_all_and_names_a_damaged_one() {
+    let (run, bao, config) = set_up(&usual_role());
+    let server = Server::with_config(&run, "server.yml", &config);
+    create(&server, "sound").await;
+    let damaged = json!({ "data": { "malformed": "no key" } });
+    bao.put("kv/data/kes/malformed", &damaged);
+
+    let overview = |flags: &[&str]| {
+        let mut command = admin_command(&run, &server, &["overview", "-k", "--json"]);
+        let output = command.args(flags).output().expect("an output");
+        serde_json::from_slice::<Value>(&output.stdout).expect("JSON")
+    };
+
+    let limited = overview(&[]);
+    assert_eq!(limited["keys"]["total"], 2);
+    assert_eq!(limited["keys"]["described"], json!([]));
+    assert!(limited["not_seen"].to_string().contains("'--all'"));
+
+    let all = overview(&["--all"]);
+    assert_eq!(all["keys"]["described"][0]["name"], "sound");
+    assert!(all["not_seen"].to_string().contains("malformed"), "{all}");
+}

@@ -36,6 +36,7 @@ mod ls;
 mod man;
 mod metric;
 mod migrate;
+mod overview;
 mod policy;
 mod purge;
 mod reload;
@@ -185,6 +186,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Identity(args)) => block_on_with_progress(identity::run(args)),
         Some(Command::Log(args)) => block_on(log::run(args)),
         Some(Command::Status(args)) => block_on(status::run(args)),
+        Some(Command::Overview(args)) => block_on_with_progress(overview::run(args)),
         Some(Command::Diagnose(args)) => {
             block_on_with_progress(diagnose::run("kes diagnose", args))
         }

@@ -26,7 +26,7 @@ pub use finding::{AffectedObject, Diagnosis, Finding, Severity};
 pub use observations::{Observations, SurveyFailure};
 pub use reachability::CHECK_DATES;
 pub use sites::risk_of_voter_sites;
-pub use snapshots::KeyBackup;
+pub use snapshots::{Backup, KeyBackup};
 
 /// Returns all findings, most urgent first.
 pub fn diagnose(observations: &Observations<'_>) -> Vec<Finding> {

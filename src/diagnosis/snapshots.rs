@@ -10,6 +10,7 @@ use std::fmt;
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::backup_job::BackupJobStatus;
 use keswick_wire::diagnosis::{FolderFacts, MemberFacts, ScheduledSnapshots};
+use serde::Serialize;
 
 use crate::finding::Finding;
 use crate::finding::Severity::{Critical, Note, Warning};
@@ -80,6 +81,58 @@ impl KeyBackup {
             .is_none()
             .then_some(self.without_verified_backup)
     }
+}
+
+/// The ages of a cluster's latest snapshot and of its copy.
+#[derive(Serialize)]
+pub struct Backup {
+    /// Seconds since the latest scheduled snapshot was saved, or `None` if none is known.
+    pub snapshot_age: Option<u64>,
+    /// Whether the scheduled snapshots are in a bucket, and so are a backup themselves.
+    pub is_in_bucket: bool,
+    /// State of the backup jobs, or `None` if no member reports it.
+    pub job: Option<BackupJobStatus>,
+    /// Number of keys that are not complete in any verified scheduled snapshot.
+    pub keys_without_snapshot: u64,
+    /// Whether the keys are in an external keystore, and so in no snapshot.
+    pub has_external_keystore: bool,
+}
+
+impl Backup {
+    /// Combines the reports of the members. Returns `None` if no member has reported.
+    pub fn of(observations: &Observations<'_>) -> Option<Self> {
+        observations.members().next()?;
+
+        let keys = KeyBackup::of(observations);
+        let mut reports = observations.nodes.values();
+        Some(Self {
+            snapshot_age: youngest_age(observations, |facts| facts.snapshots.as_ref()?.latest),
+            is_in_bucket: keys.is_in_bucket,
+            job: backup_job(observations),
+            keys_without_snapshot: keys.without_verified_backup,
+            has_external_keystore: reports.any(|report| report.keystore.is_some()),
+        })
+    }
+
+    /// Returns the seconds since a copy outside the members was last known to be current, or `None`
+    /// if there has never been such a copy.
+    pub fn age(&self) -> Option<u64> {
+        let of_bucket = self.snapshot_age.filter(|_| self.is_in_bucket);
+        let of_job = self.job.and_then(|job| job.confirmed_age);
+        of_bucket.into_iter().chain(of_job).min()
+    }
+}
+
+/// Returns the seconds since the latest of the members' times, each by the member's own clock.
+fn youngest_age(
+    observations: &Observations<'_>,
+    time_of: fn(&MemberFacts) -> Option<i64>,
+) -> Option<u64> {
+    observations
+        .nodes
+        .values()
+        .filter_map(|report| Some(report.time?.abs_diff(time_of(report.cluster.as_ref()?)?)))
+        .min()
 }
 
 fn is_bucket(scheduled: &ScheduledSnapshots) -> bool {
@@ -261,19 +314,14 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
         return None;
     }
 
-    let youngest_age = |time_of: fn(&MemberFacts) -> Option<i64>| {
-        let ages = members
-            .clone()
-            .filter_map(|(now, facts)| Some(now.abs_diff(time_of(facts)?)));
-        ages.min().map(display_seconds)
-    };
+    let age_of = |time_of| youngest_age(observations, time_of).map(display_seconds);
 
     let backup = KeyBackup::of(observations);
-    let age = match youngest_age(|facts| facts.snapshots.as_ref()?.latest) {
+    let age = match age_of(|facts| facts.snapshots.as_ref()?.latest) {
         Some(age) => format!("the latest scheduled snapshot was saved {age} ago"),
         None => "no scheduled snapshot is known to the members that respond".to_owned(),
     };
-    let download = youngest_age(|facts| facts.snapshot_downloaded)
+    let download = age_of(|facts| facts.snapshot_downloaded)
         .map(|age| format!("; a snapshot was downloaded {age} ago, and its storage is unknown"));
 
     // With a bucket, a job is optional.

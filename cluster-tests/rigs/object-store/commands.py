@@ -32,6 +32,8 @@ MANY_KEYS = 200_000
 CPU_RATIO_MAX = 1.25
 DISTANT_SECONDS_MAX = 4
 MEBIBYTES_MAX = 200
+OVERVIEW_SECONDS_MAX = 3
+OVERVIEW_MEBIBYTES_MAX = 100
 # Requests a second, and the time for which OpenBao blocks all requests after it has rejected one.
 QUOTAS = ((50, "30s"), (20, "0s"))
 
@@ -88,15 +90,20 @@ def add_tenants(cluster: Cluster) -> None:
     send(cluster, (Call("POST", f"/v1/policy/assign/tenant{n}", body=body) for n, body in enumerate(bodies)))
 
 
-def distance() -> None:
-    cluster = start_cluster(section="log: {audit: 'off'}\n")
-    add_tenants(cluster)
-
+def start_link(cluster: Cluster) -> str:
+    """Starts a proxy with a round trip of 20 ms, and returns the flags with which a command uses it."""
     ports = {8001 + index: machine.address for index, machine in enumerate(cluster.machines)}
     pairs = " ".join(f"{port}:{address}:7373" for port, address in ports.items())
     Service("link").run(f"exec python3 {LINK} --round-trip 20 --megabits 100 {pairs}")
     distant = "--insecure --server " + ",".join(f"127.0.0.1:{port}" for port in ports)
     wait_for("the link", lambda: succeeds(f"kes status {distant}"))
+    return distant
+
+
+def distance() -> None:
+    cluster = start_cluster(section="log: {audit: 'off'}\n")
+    add_tenants(cluster)
+    distant = start_link(cluster)
 
     def measure(program: str, command: str) -> Run:
         result = run(f"{program} {command} {distant}")
@@ -128,6 +135,37 @@ def many_keys() -> None:
         print(f"{command}: {result.seconds:.1f} s and {mebibytes} MiB; S3: {load.finish()}", flush=True)
         assert result.code == 0 and result.output.count("minio-0") == MANY_KEYS, result.output[-2000:]
         assert mebibytes < MEBIBYTES_MAX and not load.errors
+
+
+def overview_distance() -> None:
+    cluster = start_cluster(section="log: {audit: 'off'}\n")
+    add_tenants(cluster)
+    distant = start_link(cluster)
+
+    for flags in ("", "--html page.html", "--json"):
+        results = [run(f"kes overview {flags} {distant}") for _ in range(3)]
+        seconds = statistics.median(result.seconds for result in results)
+        print(f"overview {flags}: {seconds:.1f} s", flush=True)
+        assert all(result.code == 0 for result in results) and seconds < OVERVIEW_SECONDS_MAX, results[0].output[:2000]
+
+    overview = json.loads(results[0].output)
+    assert len(overview["keys"]["described"]) == COUNT < len(overview["applications"]) and not overview["not_seen"], overview["not_seen"]
+
+
+def overview_many_keys() -> None:
+    cluster = start_cluster(section="log: {audit: 'off'}\n")
+    send(cluster, (Call("POST", f"/v1/key/create/{key_name(number)}") for number in range(MANY_KEYS)))
+
+    for flags in ("", "--all", "--all --html page.html --json >overview.json"):
+        result = run(f"script --quiet --return --command 'env time --format %M --output kibibytes kes overview {flags}' terminal")
+        mebibytes = int(Path("kibibytes").read_text().split()[-1]) >> 10
+
+        print(f"overview {flags}: {result.seconds:.1f} s and {mebibytes} MiB", flush=True)
+        assert result.code == 0 and mebibytes < OVERVIEW_MEBIBYTES_MAX, result.output[-2000:]
+        assert re.search(rf"Reading the keys .* of {MANY_KEYS}" if flags else f"only 2000 of {MANY_KEYS} keys", result.output)
+
+    assert len(json.loads(Path("overview.json").read_text())["keys"]["described"]) == MANY_KEYS
+    assert Path("page.html").read_text().count("minio-0") == MANY_KEYS
 
 
 def start_keystore() -> str:
@@ -199,6 +237,8 @@ EVENTS: dict[str, Callable[[], None]] = {
     "one-request": one_request,
     "distance": distance,
     "many-keys": many_keys,
+    "overview-distance": overview_distance,
+    "overview-many-keys": overview_many_keys,
     "quota": quota,
     "diagnosis-quota": diagnosis_quota,
 }

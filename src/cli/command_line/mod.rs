@@ -29,6 +29,7 @@ use super::ls::args::LsArgs;
 use super::man::args::ManArgs;
 use super::metric::args::MetricArgs;
 use super::migrate::args::MigrateArgs;
+use super::overview::args::OverviewArgs;
 use super::policy::args::PolicyCommand;
 use super::reload::args::ReloadArgs;
 use super::server::args::{ServerArgs, SidecarArgs};
@@ -163,6 +164,8 @@ pub(crate) enum Command {
     },
     Log(LogArgs),
     Status(StatusArgs),
+    #[command(override_usage = "kes overview [options]")]
+    Overview(OverviewArgs),
     #[command(override_usage = "kes diagnose [options]")]
     Diagnose(DiagnoseArgs),
     Reload(ReloadArgs),

@@ -45,7 +45,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         Some(sidecar_directory) => sidecar::diagnose(sidecar_directory, &surveys),
         None => {
             surveys
-                .diagnose(&connection.client, init_directory.as_deref())
+                .diagnose(&connection.client, init_directory.as_deref(), None)
                 .await
         }
     };

@@ -13,6 +13,7 @@ use keswick_base::clock::Timestamp;
 use keswick_client::Client;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_deployment::access::default_keys::DefaultKeys;
+use keswick_deployment::access::policies::Policies;
 use keswick_deployment::directory::comparison::Comparison;
 use keswick_deployment::grant::outdated_sidecars;
 use keswick_deployment::survey::survey_failure;
@@ -20,7 +21,7 @@ use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::{Diagnosis, Finding, Observations, Severity, SurveyFailure, diagnose};
 use keswick_wire::diagnosis::{CertificateFacts, Survey};
 
-pub(crate) use self::text::diagnosis_text;
+pub(crate) use self::text::{diagnosis_text, severity_label};
 use crate::connect::{self, Connection};
 use crate::failure::Failure;
 
@@ -59,10 +60,12 @@ impl Surveys {
     }
 
     /// Runs all checks. `init_directory` is the result of [`crate::loaded_directory::find`].
+    /// `policies` are those that the caller has already read, if it has.
     pub(crate) async fn diagnose(
         &self,
         client: &Client,
         init_directory: Option<&Path>,
+        policies: Option<Policies>,
     ) -> Diagnosis {
         let mut observations = self.observations();
 
@@ -72,7 +75,13 @@ impl Surveys {
         if observations.are_servers_ready() {
             let can_protect = observations.is_ready_cluster_with_keys();
             (observations.unprotected_object_stores, default_keys_gap) =
-                DefaultKeys::unprotected_stores(client, can_protect, DEFAULT_KEYS_TIMEOUT).await;
+                DefaultKeys::unprotected_stores(
+                    client,
+                    policies,
+                    can_protect,
+                    DEFAULT_KEYS_TIMEOUT,
+                )
+                .await;
         }
 
         let mut findings = diagnose(&observations);

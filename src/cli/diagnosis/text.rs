@@ -22,13 +22,17 @@ pub(crate) fn diagnosis_text(diagnosis: &Diagnosis, output: &Output) -> String {
         .join("\n")
 }
 
-fn finding_text(output: &Output, finding: &Finding) -> String {
-    let label = match finding.severity {
+/// Returns the name of `severity` in its color. All names have the same width.
+pub(crate) fn severity_label(output: &Output, severity: Severity) -> String {
+    match severity {
         Severity::Critical => output.paint(Style::rgb(0x00fe_0000).bold(), "critical"),
         Severity::Warning => output.paint(Style::rgb(0x00fe_de00).bold(), "warning "),
         Severity::Note => output.paint(Style::FAINT, "note    "),
-    };
+    }
+}
 
+fn finding_text(output: &Output, finding: &Finding) -> String {
+    let label = severity_label(output, finding.severity);
     let list = |names: &BTreeSet<String>| {
         names
             .iter()

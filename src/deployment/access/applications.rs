@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use keswick_client::{Client, ClientError};
+use keswick_wire::policy::{PolicyList, PolicyResponse};
 use serde::Serialize;
 
+use super::assignments::Assignment;
 use super::preset::{Preset, keys_of};
 use super::secrets::patterns_of;
 use super::{assignments, policies};
@@ -27,33 +29,41 @@ pub struct Application {
     pub login_roles: Vec<String>,
 }
 
-/// Returns all applications, followed by the named admins. Both are sorted by name.
+/// Reads all applications, followed by the named admins. Both are sorted by name.
 pub async fn list(client: &Client) -> Result<Vec<Application>, ClientError> {
+    let policies = policies::all(client).await?;
+    let assignments = assignments::describe(client, &client.list_identities("*").await?).await?;
+    // The empty prefix selects all login roles and named admins.
+    let list = client.roles_and_admins("").await?;
+    Ok(combine(&policies, assignments, list))
+}
+
+/// Builds the result of [`list`] from what has been read. `list` has the login roles and admins.
+pub fn combine(
+    policies: &[PolicyResponse],
+    assignments: Vec<Assignment>,
+    list: PolicyList,
+) -> Vec<Application> {
     let mut applications = BTreeMap::<_, Application>::new();
-    for policy in policies::all(client).await? {
-        let preset = Preset::of(&policy);
+    for policy in policies {
+        let preset = Preset::of(policy);
         let application = applications.entry(policy.name.clone()).or_default();
         application.preset = Some(preset.map_or("custom", Preset::name));
         if preset.is_some() {
-            application.keys = keys_of(&policy).into_iter().map(str::to_owned).collect();
+            application.keys = keys_of(policy).into_iter().map(str::to_owned).collect();
         }
         // Inactive rules for KV secrets are listed in the policy, but grant nothing.
         if preset.is_some() && !policy.kv_rules_inactive {
-            application.kv = patterns_of(&policy)
-                .into_iter()
-                .map(str::to_owned)
-                .collect();
+            application.kv = patterns_of(policy).into_iter().map(str::to_owned).collect();
         }
     }
 
-    for assignment in assignments::describe(client, &client.list_identities("*").await?).await? {
+    for assignment in assignments {
         if let Some(application) = applications.get_mut(&assignment.description.policy) {
             application.identities.push(assignment.identity);
         }
     }
 
-    // The empty prefix selects all login roles and named admins.
-    let list = client.roles_and_admins("").await?;
     for (policy, roles) in list.login_roles {
         applications.entry(policy).or_default().login_roles = roles;
     }
@@ -64,12 +74,12 @@ pub async fn list(client: &Client) -> Result<Vec<Application>, ClientError> {
         identities: vec![identity],
         ..Application::default()
     });
-    Ok(applications
+    applications
         .into_iter()
         .map(|(name, application)| Application {
             name,
             ..application
         })
         .chain(admins)
-        .collect())
+        .collect()
 }

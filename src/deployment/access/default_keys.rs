@@ -69,7 +69,7 @@ impl DefaultKeys {
     /// Reads what [`Self::warn_if_store_may_need`] needs for the keys `names`, as far as the time
     /// and the user's rights allow.
     pub async fn find(client: &Client, names: &[impl AsRef<str>]) -> Self {
-        let mut keys = Self::read_store_policies(client, SEARCH_TIMEOUT).await;
+        let mut keys = Self::among(Policies::within(client, SEARCH_TIMEOUT).await);
 
         // A former default key can be recognized only by its protection, which it has received from
         // the grant that replaced it. Look that up for the keys that a store may decrypt with.
@@ -87,9 +87,8 @@ impl DefaultKeys {
         keys
     }
 
-    /// Reads the policies of the object stores, for at most `limit`.
-    async fn read_store_policies(client: &Client, limit: Duration) -> Self {
-        let mut stores = Policies::within(client, limit).await;
+    /// Keeps those of the policies that belong to object stores.
+    fn among(mut stores: Policies) -> Self {
         stores.found.retain(|policy| !candidates(policy).is_empty());
         Self {
             stores,
@@ -228,14 +227,18 @@ impl DefaultKeys {
 
     /// Returns the object stores that may create their default key again, or whose default key
     /// lacks a protection although the keystore `can_protect` it. Searches for at most `limit`, and
-    /// also returns why other stores may be missing.
+    /// also returns why other stores may be missing. Reads the `policies` unless they are given.
     pub async fn unprotected_stores(
         client: &Client,
+        policies: Option<Policies>,
         can_protect: bool,
         limit: Duration,
     ) -> (Vec<String>, Option<Unchecked>) {
         let deadline = Instant::now() + limit;
-        let mut keys = Self::read_store_policies(client, limit).await;
+        let mut keys = Self::among(match policies {
+            Some(policies) => policies,
+            None => Policies::within(client, limit).await,
+        });
 
         let stores = keys.stores.found.iter().filter(|_| can_protect);
         let names = stores.flat_map(candidates).collect();

@@ -33,8 +33,9 @@ const MONITOR_ROUTES: [&str; 6] = [
 ];
 
 /// The routes that [`Preset::Auditor`] allows for every name.
-const AUDITOR_ROUTES: [&str; 7] = [
+const AUDITOR_ROUTES: [&str; 8] = [
     routes::KEY_LIST,
+    routes::KEY_DELETED,
     routes::KEY_DESCRIBE,
     routes::POLICY_LIST,
     routes::POLICY_DESCRIBE,

@@ -132,7 +132,7 @@ impl Target {
 }
 
 /// Returns the routes that name one key, as policies see them, in alphabetical order.
-fn key_routes() -> Vec<&'static str> {
+pub fn key_routes() -> Vec<&'static str> {
     let mut paths = kes_routes()
         .iter()
         // Skip a route that policies see under the path of another route.
@@ -412,7 +412,8 @@ async fn survey(server: &Client, rights: &Rights) -> Result<Survey, Unchecked> {
     Ok(server.survey_any().await?)
 }
 
-async fn assignments(server: &Client, rights: &Rights) -> Result<Vec<Assignment>, Unchecked> {
+/// Describes all identities, unless the `rights` lack that.
+pub async fn assignments(server: &Client, rights: &Rights) -> Result<Vec<Assignment>, Unchecked> {
     rights.require(routes::IDENTITY_LIST, "*")?;
     rights.require(routes::IDENTITY_DESCRIBE, "*")?;
     Ok(assignments::describe(server, &server.list_identities("*").await?).await?)
@@ -429,7 +430,7 @@ pub fn is_clients_key(node: Option<&NodeReport>, name: &str) -> bool {
 }
 
 /// Returns whether `rules` allow writing or assigning at least one policy.
-fn changes_policies(rules: &Policy) -> bool {
+pub fn changes_policies(rules: &Policy) -> bool {
     [routes::POLICY_WRITE, routes::POLICY_ASSIGN]
         .into_iter()
         .any(|route| {

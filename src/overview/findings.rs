@@ -1,0 +1,134 @@
+//! Findings that need the list of keys, which the diagnosis doesn't read.
+
+use std::collections::BTreeSet;
+
+use keswick_base::text::lists::first_names;
+use keswick_diagnosis::Severity::{Note, Warning};
+use keswick_diagnosis::{Finding, Severity};
+
+use crate::applications::{Application, default_keys_of};
+use crate::keys::{Keys, matching};
+
+/// Number of applications that a message names.
+const NAMES_MAX: usize = 3;
+
+/// Returns whether `finding` only says that a check is incomplete.
+pub(crate) fn is_gap(finding: &Finding) -> bool {
+    finding.code == "check_incomplete"
+}
+
+pub(crate) fn about_keys(keys: &Keys, applications: &[Application]) -> Vec<Finding> {
+    let disabled = keys.names_with(|key| key.disabled);
+    let default_keys = default_keys_of(applications);
+
+    // Each rule leaves out the keys that an earlier rule reports.
+    let is_reported = |name: &str| default_keys.contains(name);
+    let among = |names: &[String], application: &Application| {
+        application
+            .used_keys()
+            .flat_map(|right| matching(names, &right.pattern))
+            .filter(|name| !is_reported(name) || (keys.is_removed(name) && keys.exists(name)))
+            .cloned()
+            .collect::<Vec<_>>()
+    };
+
+    [
+        of_applications(
+            applications,
+            |store| unusable_default_key(store, keys).into_iter().collect(),
+            Warning,
+            "default_key_unusable",
+            "object stores whose default key, or a version of it, is disabled, removed or missing",
+            "enable or restore it before the store restarts; do not create it again; see \
+             deploy/minio.md",
+        ),
+        of_applications(
+            applications,
+            |application| among(&disabled, application),
+            Note,
+            "key_disabled",
+            "applications with a disabled key",
+            "run 'kes key enable NAME' if its data is still needed",
+        ),
+        of_applications(
+            applications,
+            |application| among(&keys.removed, application),
+            Note,
+            "key_removed",
+            "applications with a removed key",
+            "run 'kes key restore NAME' if its data is still needed; 'kes key ls --deleted' shows \
+             the time left",
+        ),
+        of_applications(
+            applications,
+            |application| {
+                let missing = application.missing_keys.iter();
+                missing
+                    .filter(|pattern| !is_reported(pattern) && !keys.is_removed(pattern))
+                    .cloned()
+                    .collect()
+            },
+            Note,
+            "key_missing",
+            "applications whose key does not exist",
+            "create the key only if it never existed; otherwise see repair/recovery.md",
+        ),
+        overdue_rotations(keys),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+/// Returns the default key of `store` if the store could not start with it.
+fn unusable_default_key(store: &Application, keys: &Keys) -> Option<String> {
+    let name = store.default_key.as_deref()?;
+    let is_unusable = if keys.exists(name) {
+        keys.get(name)
+            .is_some_and(|key| key.disabled || key.has_unusable_version)
+    } else {
+        // A store that has never run may be about to create its key.
+        keys.is_removed(name) || !store.creates_default_key
+    };
+    is_unusable.then(|| name.to_owned())
+}
+
+/// Returns one finding about all applications that have `affected_keys`, or `None` if none has.
+fn of_applications(
+    applications: &[Application],
+    affected_keys: impl Fn(&Application) -> Vec<String>,
+    severity: Severity,
+    code: &'static str,
+    statement: &str,
+    action: &'static str,
+) -> Option<Finding> {
+    let mut names = Vec::new();
+    let mut keys = BTreeSet::new();
+    for application in applications {
+        let affected = affected_keys(application);
+        if !affected.is_empty() {
+            names.push(&*application.name);
+            keys.extend(affected);
+        }
+    }
+
+    let message = format!("{statement}: {}", first_names(&names, NAMES_MAX));
+    (!keys.is_empty()).then(|| Finding {
+        keys,
+        ..Finding::new(severity, code, message, action)
+    })
+}
+
+fn overdue_rotations(keys: &Keys) -> Option<Finding> {
+    let overdue = keys.names_with(|key| key.rotation_overdue);
+    let message = "a scheduled rotation is overdue";
+    (!overdue.is_empty()).then(|| Finding {
+        keys: overdue.into_iter().collect(),
+        ..Finding::new(
+            Note,
+            "rotation_overdue",
+            message,
+            "run 'kes key rotate NAME'",
+        )
+    })
+}

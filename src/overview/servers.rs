@@ -1,0 +1,90 @@
+//! The members of the cluster, as the surveys of the diagnosis show them.
+
+use keswick_diagnosis::Observations;
+use keswick_wire::diagnosis::NodeReport;
+use serde::Serialize;
+
+use crate::time::Time;
+
+/// A member of a cluster, or a single server. Facts that it has not reported are `None`.
+#[derive(Default, Serialize)]
+pub(crate) struct Member {
+    /// Name of the member, or the address of a single server.
+    pub(crate) name: String,
+    /// `leader`, `follower` or `learner`.
+    pub(crate) role: Option<&'static str>,
+    /// `ready`, `no response`, or the phases in which the member doesn't serve.
+    pub(crate) state: String,
+    /// Number of log entries by which the member is behind the leader.
+    pub(crate) lag: Option<u64>,
+    pub(crate) release: Option<String>,
+    pub(crate) certificate_expires: Option<Time>,
+}
+
+impl Member {
+    const READY: &str = "ready";
+
+    fn new(name: &str, report: &NodeReport, observations: &Observations<'_>) -> Self {
+        let role = report.cluster.as_ref().map(|facts| {
+            if facts.leader.as_deref() == Some(name) {
+                "leader"
+            } else if facts.voter {
+                "follower"
+            } else {
+                "learner"
+            }
+        });
+        let phases = report.not_ready.keys().map(String::as_str);
+        let state = if report.not_ready.is_empty() {
+            Self::READY.to_owned()
+        } else {
+            phases.collect::<Vec<_>>().join(", ")
+        };
+        let lag = observations
+            .nodes
+            .values()
+            .find_map(|other| other.cluster.as_ref()?.lags.get(name).copied());
+
+        Self {
+            name: name.to_owned(),
+            role,
+            state,
+            lag,
+            release: Some(report.version.clone()).filter(|release| !release.is_empty()),
+            certificate_expires: report.certificate_expires.map(Time),
+        }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.state == Self::READY
+    }
+}
+
+/// Returns all known members by name, including those that don't respond.
+pub(crate) fn members(observations: &Observations<'_>) -> Vec<Member> {
+    let silent = observations
+        .silent_members()
+        .into_iter()
+        .map(|name| Member {
+            name: name.to_owned(),
+            state: "no response".to_owned(),
+            ..Member::default()
+        });
+    let mut members = observations
+        .nodes
+        .iter()
+        .map(|(name, report)| Member::new(name, report, observations))
+        .chain(silent)
+        .collect::<Vec<_>>();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members
+}
+
+pub(crate) fn cluster_id(observations: &Observations<'_>) -> Option<String> {
+    observations
+        .nodes
+        .values()
+        .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id))
+        .find(|id| !id.is_empty())
+        .cloned()
+}
