@@ -1,15 +1,11 @@
-//! Runs requests that change state. A change continues if the client disconnects, and always gets
-//! an audit record.
+//! Runs *changes*: the parts of requests that write, for example to the keystore. A change
+//! continues if the client disconnects, and always gets an audit record.
 //!
 //! The change runs in its own task, which takes over the request's audit record:
 //!
 //! - If the change succeeds, the task writes the record.
 //! - If it fails, the task hands the record back to the request, which knows the final status.
 //! - If it fails and the request is gone, the record is dropped, which submits it.
-//!
-//! The *audit record* is the request's line in the audit log file. An *audit event* is a separate
-//! message about a successful change, which goes to the console and to the subscribers of
-//! `/v1/log/audit`.
 
 use std::future::Future;
 use std::time::Instant;

@@ -2,16 +2,15 @@
 //!
 //! [`Guard::check`] makes sure that the audit log is writable, authenticates the client, and
 //! applies its policy. If this node's copy of the cluster's policies may be outdated, the result is
-//! [`Refusal::Undecided`]. The caller then uses [`Guard::check_again`], which first catches up with
-//! the leader (a read barrier).
+//! [`Refusal::Undecided`]. The caller then uses [`Guard::check_again`], which first runs a read
+//! barrier.
 //!
 //! Hot path: the policy check in `authz`, plus three reads to check the audit log's health, if
 //! there is an audit log.
 //!
-//! The *configured admin* is the identity in the setting `admin.identity`, and is what "the admin"
-//! means here. *Named admins* are further admins that it has added to a cluster. A *front end* is
-//! the code of an API that calls the guard and responds to the client. A client is *unknown* if it
-//! is not the admin and has no policy. The audit records of unknown clients are rate-limited.
+//! "The admin" here is the [configured admin](crate::authz::policy_set::PolicySet). A *front end*
+//! is the code of an API that calls the guard and responds to the client. An *unknown client* is
+//! not the admin and has no policy. The audit records of unknown clients are rate-limited.
 
 mod other_paths;
 mod problem_log;

@@ -5,9 +5,6 @@
 //! completion writes the record itself.
 //!
 //! Hot path: one comparison if the audit log is disabled, and no allocation if it is enabled.
-//!
-//! A *front end* is the code of an API that receives a request and responds to it. A *change* is
-//! the part of a request that writes, for example to the keystore.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -400,9 +397,9 @@ pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
 /// Returns whether a change with these `effects` may have been made, although it ends with the
 /// error `status`.
 ///
-/// If the server has refused the request, only an *unsettled* write counts: one that is still in
-/// flight, or whose outcome is unknown. Writes that have succeeded only prepared the refused
-/// change, for example by locking the key's name.
+/// If the server has refused the request, only a write that is not
+/// [settled](keswick_base::effects::Write) counts. Writes that have succeeded only prepared the
+/// refused change, for example by locking the key's name.
 pub(crate) fn is_result_unknown(effects: &Effects, status: u16) -> bool {
     // A refusal has a status below `CLIENT_CLOSED_REQUEST` (499), unlike a disconnect or a failure
     // of the server.

@@ -220,8 +220,8 @@ async fn authorize<'a>(guard: &'a Guard, request: &mut Request<'a>) -> Decision 
     }
 }
 
-/// Clients treat a denial as final, so the node first checks whether the cluster has changed their
-/// permissions. It does so with a *read barrier*: it catches up with the leader's policies.
+/// Clients treat a denial as final, so the node first checks with a read barrier whether the
+/// cluster has changed their permissions.
 #[tokio::test]
 async fn cluster_permissions_are_confirmed_with_a_read_barrier() {
     use Decision::{AfterBarrier, Local};

@@ -1,9 +1,10 @@
 //! Decides which of a cluster's snapshots the folder needs, and keeps the folder's index.
 //!
 //! The job can't open a snapshot. It relies on the digests of the contents that members report, and
-//! on their verdicts. A file is *superseded* if a member has compared it with a later one, and has
-//! found no loss. The later file is then copied too, and needs a verdict of its own. So the last
-//! file before a loss never has one, and is never pruned.
+//! on their verdicts. If a member reports a file as superseded
+//! (`keswick_cluster::snapshot::schedule::retention`), the later file that it was compared with is
+//! copied too, and needs a verdict of its own. So the last file before a loss never has one, and is
+//! never pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -78,7 +79,7 @@ impl<'a> Copies<'a> {
         Ok(copies)
     }
 
-    /// Returns the newest file without a mark.
+    /// Returns the newest file without a state suffix.
     pub(crate) fn newest(&self) -> Option<&SnapshotName> {
         self.names.iter().rfind(|name| !name.state.is_kept())
     }
@@ -207,7 +208,7 @@ impl<'a> Copies<'a> {
         self.store()
     }
 
-    /// Marks the file `name` as unverified, unless the folder also has it with a mark.
+    /// Marks the file `name` as unverified, unless the folder also has it with a state suffix.
     fn mark(&mut self, name: &SnapshotName) -> Result<(), BackupError> {
         let [marked, lost] = [SnapshotState::Unverified, SnapshotState::LostKeys]
             .map(|state| name.clone().marked(state));

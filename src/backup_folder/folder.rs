@@ -6,14 +6,13 @@
 //! kes-CLUSTER.index.json                                      digests, verdicts and settings
 //! ```
 //!
-//! The last suffix of a snapshot is its *mark*. `.lost-keys` means that the file has keys or
-//! settings that the cluster has lost, and `.unverified` that it can't be compared with the
-//! cluster. Nodes never remove a marked file, so [`SnapshotState::is_kept`] is true exactly for the
-//! states that have a mark.
+//! The last suffix of a snapshot is its *state suffix*. `.lost-keys` means that the file has keys
+//! or settings that the cluster has lost, and `.unverified` that it can't be compared with the
+//! cluster. Nodes never remove a file with such a suffix, so [`SnapshotState::is_kept`] is true
+//! exactly for the states that have one.
 //!
-//! `.early` denotes a snapshot that was saved soon after a change, ahead of the schedule. It is as
-//! complete as any other. The `.names.json` files are handled by the module `names`, and the
-//! index by `index`.
+//! `.early` denotes an early file. It is as complete as any other. The `.names.json` files are
+//! handled by the module `names`, and the index by `index`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -68,7 +67,7 @@ pub(crate) struct SnapshotName {
     pub(crate) time: i64,
     pub(crate) name: String,
     pub(crate) cluster: String,
-    /// The mark at the end of the name, or `Verified` without one.
+    /// The state suffix at the end of the name, or `Verified` without one.
     pub(crate) state: SnapshotState,
 }
 
@@ -99,7 +98,7 @@ impl SnapshotName {
         })
     }
 
-    /// Returns this name with the mark for `state`, unless it has a mark or needs none.
+    /// Returns this name with the state suffix for `state`, unless it has one or needs none.
     pub(crate) fn marked(self, state: SnapshotState) -> Self {
         if self.state.is_kept() || !state.is_kept() {
             return self;
@@ -111,7 +110,7 @@ impl SnapshotName {
         }
     }
 
-    /// Returns the name without its mark.
+    /// Returns the name without its state suffix.
     pub(crate) fn unmarked(&self) -> &str {
         split_mark(&self.name).0
     }
@@ -123,7 +122,7 @@ impl SnapshotName {
     }
 }
 
-/// Splits `name` into the part before its mark, and the state that the mark stands for.
+/// Splits `name` into the part before its state suffix, and the state that the suffix stands for.
 fn split_mark(name: &str) -> (&str, SnapshotState) {
     for state in [SnapshotState::LostKeys, SnapshotState::Unverified] {
         if let Some(with_dot) = name.strip_suffix(state.name())
@@ -178,13 +177,13 @@ impl Folder {
             .filter(move |file| file.cluster == cluster)
     }
 
-    /// Returns the newest snapshot of `cluster` that has no mark, if there is one.
+    /// Returns the newest snapshot of `cluster` that has no state suffix, if there is one.
     fn newest(&self, cluster: &str) -> Option<&SnapshotName> {
         self.snapshots_of(cluster)
             .find(|file| !file.state.is_kept())
     }
 
-    /// Returns the newest snapshot of each cluster, whether it has a mark or not.
+    /// Returns the newest snapshot of each cluster, whether it has a state suffix or not.
     pub(crate) fn newest_of_each_cluster(&self) -> Vec<&SnapshotName> {
         let mut seen_clusters = BTreeSet::new();
         self.snapshots
@@ -194,9 +193,9 @@ impl Folder {
             .collect()
     }
 
-    /// Returns the snapshot to restore: the newest one without a mark. `expected_cluster` is the ID
-    /// of the cluster to restore, if it is known. Fails if there is no such snapshot, or if another
-    /// file may be the better choice.
+    /// Returns the snapshot to restore: the newest one without a state suffix. `expected_cluster`
+    /// is the ID of the cluster to restore, if it is known. Fails if there is no such snapshot, or
+    /// if another file may be the better choice.
     fn choose(&self, expected_cluster: Option<&str>) -> Result<&SnapshotName, UnclearChoice<'_>> {
         let newest_of_each = self.newest_of_each_cluster();
         let cluster = match (expected_cluster, &newest_of_each[..]) {
@@ -241,7 +240,7 @@ impl Folder {
         }
 
         // Look for files that may make `newest` the wrong choice. A file with a later time has a
-        // mark, because `newest` is the newest file without one.
+        // state suffix, because `newest` is the newest file without one.
         let is_doubtful = |file: &&SnapshotName| {
             file.state == SnapshotState::LostKeys
                 || file.is_from_future()

@@ -1,10 +1,9 @@
 //! Copies the snapshots that a folder lacks, until a member confirms the folder's newest one.
 //!
 //! Each attempt lists the snapshots of all cluster members, and fetches the missing ones. A member
-//! *confirms* a snapshot by reporting its *lag*: how long ago the snapshot was last known to have
-//! everything that a restore loads. The lag is 0 if the snapshot lacks nothing.
-//! The job succeeds if the newest file in the folder has an acceptable lag. Otherwise the next
-//! attempt requests a newer snapshot.
+//! confirms a snapshot by reporting its lag (`keswick_cluster::snapshot::schedule::offer`). The lag
+//! is 0 if the snapshot lacks nothing. The job succeeds if the newest file in the folder has an
+//! acceptable lag. Otherwise the next attempt requests a newer snapshot.
 //!
 //! With each listing, the job reports which content it holds. That tells the cluster of a success.
 
@@ -369,9 +368,9 @@ impl<'a> Job<'a> {
         Ok(Ok(()))
     }
 
-    /// Adds a file with the names of the cluster's named admins and essential keys (those that are
-    /// marked for use without a quorum), if they have changed. Snapshots include neither, so a
-    /// restore needs this record.
+    /// Adds a file with the names of the cluster's named admins and essential keys
+    /// (`keswick_state_machine::EssentialMark`), if they have changed. Snapshots include neither,
+    /// so a restore needs this record.
     fn record_names(&mut self, listing: &BackupListing) -> Result<(), BackupError> {
         let Some(current) = &listing.names else {
             return Ok(());

@@ -1,9 +1,9 @@
-//! The records of named admins and essential keys in a backup folder. Snapshots leave both out.
+//! The records of named admins (`keswick_state_machine::AdminRecord`) and essential keys
+//! (`keswick_state_machine::EssentialMark`) in a backup folder. Snapshots leave both out.
 //!
-//! Named admins are the admins that were granted through the API. Essential keys are the keys that
-//! are marked for use without a quorum. Whenever either list or a member has changed, the backup
-//! job writes a new record: a JSON file with both lists and the IDs of the nodes. After a restore,
-//! the records provide the commands that bring the admins and the marks back.
+//! Whenever either list or a member has changed, the backup job writes a new record: a JSON file
+//! with both lists and the IDs of the nodes. After a restore, the records provide the commands that
+//! bring the admins and the marks back.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Decides what may use the disk of a node's data directory. Each use must leave some free space,
 //! so that the uses stop in a fixed order while the disk fills up.
 //!
-//! The free space that a use must leave is its *reserve*. A *rewrite* copies the current state into
-//! a new database, to free space or to erase deleted data.
+//! The free space that a use must leave is its *reserve*. A rewrite copies the current state into a
+//! new database, to free space or to erase deleted data.
 
 use std::path::Path;
 

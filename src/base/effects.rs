@@ -23,7 +23,8 @@ struct Writes {
     has_succeeded: AtomicBool,
 }
 
-/// A write that has begun. Its result stays unknown if it is dropped.
+/// A write that has begun. Its result stays unknown if it is dropped before it is *settled* with a
+/// definite outcome.
 pub struct Write(Option<Effects>);
 
 impl Effects {

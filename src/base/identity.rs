@@ -1,4 +1,4 @@
-//! Client identities. An identity is the SHA-256 hash of the client's public key.
+//! Client identities.
 
 use std::borrow::Borrow;
 use std::fmt;

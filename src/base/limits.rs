@@ -163,8 +163,7 @@ pub const BATCH_PROPOSALS_MAX: usize = 128;
 /// Maximum total size of the proposals in one Raft log entry. A single proposal may be larger.
 pub const BATCH_BYTES_MAX: usize = 48 << 10;
 
-/// Timeout for a read barrier, which waits until this node has applied everything that the leader
-/// has committed.
+/// Timeout for a read barrier (`keswick_raft::Reads::read_barrier`).
 pub const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum pause before a node looks for the leader again. The pause ends early if the node's view
@@ -183,7 +182,7 @@ pub const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum size of a Raft snapshot that a node accepts.
 pub const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
 
-/// How often a node checks all claims (locks on key names).
+/// How often a node checks all claims.
 pub const CLAIMS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of keys that a migration copies concurrently.

@@ -21,7 +21,7 @@ pub enum Phase {
     Excluded,
     /// This node was removed from the cluster.
     Removed,
-    /// This node lacks one of the cluster's root keys, or has the wrong key.
+    /// This node is a *sealed node*: it lacks one of the cluster's root keys, or has the wrong key.
     Sealed,
     /// The node can't reach a quorum. It still serves the keys that it has.
     NoQuorum,

@@ -17,7 +17,9 @@ pub const SECRET_PATH_BYTES_MAX: usize = 200;
 )]
 pub struct InvalidSecretPath;
 
-/// The validated path of a secret, with its mount.
+/// The validated path of a *KV secret*: a versioned JSON value that a client stores through Vault's
+/// key-value API. The path starts with a *KV mount*, the prefix under which that API serves the
+/// secret, such as `secret`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SecretPath(String);
 

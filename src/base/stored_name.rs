@@ -9,7 +9,7 @@ const SECRET_MARK: char = '/';
 /// ASCII, `0` directly follows the slash with which the secrets start.
 pub const AFTER_SECRET_NAMES: &str = "0";
 
-/// What a stored name refers to.
+/// What a *stored name* refers to. That is the name of a key or a KV secret in a cluster's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoredName<'a> {
     /// The key with this name.

@@ -1,9 +1,8 @@
 //! Finds the directory of `kes init` that the user works with, and adds members that have rejoined
-//! the cluster to its lists.
+//! the cluster to its [node lists](keswick_deployment::directory).
 //!
-//! The user *loads* a directory by sourcing its `admin.env`. That sets `KES_CA_FILE` to a file in
-//! the directory, by which later commands find it. The directory's *lists* are the files that
-//! enumerate the nodes, such as `admin.env`.
+//! The user loads a directory by sourcing its `admin.env`. That sets `KES_CA_FILE` to a file in the
+//! directory, by which later commands find it.
 
 use std::path::{Path, PathBuf};
 

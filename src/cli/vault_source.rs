@@ -1,7 +1,7 @@
-//! What the two `import-vault` commands share: the connection to the source, and the report.
+//! What the two `import-vault` commands share: the connection to the source server, and the report.
 //!
-//! `kes key import-vault` copies keys, and `kes kv import-vault` copies key-value secrets. The
-//! *source* is the Vault or OpenBao server that they copy from, and the target is a cluster.
+//! `kes key import-vault` copies keys, and `kes kv import-vault` copies key-value secrets. Both
+//! copy from the source server into a cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -80,7 +80,7 @@ impl SourceFlags {
     }
 }
 
-/// A server of Vault or OpenBao, and the token for it.
+/// The *source server* of an import, which is Vault or OpenBao, and the token for it.
 pub(crate) struct Source<'a> {
     address: &'a str,
     token: SecretString,

@@ -106,7 +106,7 @@ pub async fn wait_until<T>(
 /// something outside it happens, such as operators entering the shares of its root key. Succeeds in
 /// all other cases, even if the server doesn't respond.
 pub async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
-    // A survey is a server's diagnostic report; `false` leaves out the files of a support bundle.
+    // `false` leaves out the files of a support bundle.
     let surveys = node.survey_all(false).await;
 
     // A server that is still starting reports nothing about its cluster. Its reasons for not being

@@ -1,8 +1,7 @@
 //! Administrative operations on the cluster, independent of the API that exposes them.
 //!
-//! A *root key* encrypts the records that the nodes store. The *feature level* is a number that
-//! determines which data formats the cluster may write. It is raised only when all members support
-//! the new level.
+//! The [feature level](keswick_state_machine::Level) is raised only when all members support the
+//! new level.
 
 pub(crate) mod backup;
 mod facts;
@@ -45,7 +44,7 @@ use crate::snapshot::save::SnapshotSaver;
 #[derive(Clone)]
 pub struct ClusterAdmin {
     raft: RaftHandle,
-    /// Encrypts and decrypts records with the root keys.
+    /// Encrypts and decrypts records with the [root keys](keswick_crypto::at_rest::RootKey).
     seals: Arc<RecordSealer>,
     runtime: Handle,
     /// Allows one root key rotation at a time.
@@ -241,8 +240,7 @@ impl ClusterAdmin {
 
     /// Returns an error message if key creation is blocked until an operator intervenes. This
     /// happens when a second cluster with the same ID is detected. It also happens after a
-    /// takeover, in which the nodes of a second site have replaced the lost voters and may lack
-    /// their last changes.
+    /// takeover, because the new voters may lack the last changes.
     pub fn problem(&self) -> Option<String> {
         self.raft
             .recovery()

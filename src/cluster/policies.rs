@@ -2,9 +2,8 @@
 //!
 //! Policies from the configuration file are not replicated and cannot be changed here.
 //!
-//! An *assignment* gives a policy to an identity. The *configured admin* is the admin in the
-//! configuration file, and *named admins* are further admins that the cluster stores. A `client`
-//! parameter is the identity that requests the change.
+//! An *assignment* gives a policy to an identity. A `client` parameter is the identity that
+//! requests the change.
 
 mod assignees;
 mod enforced_revision;
@@ -80,7 +79,7 @@ impl PolicyAdmin {
                 return Err(PolicyChangeError::GrantSecrets);
             }
 
-            // Without this mark, which the policies of old releases lack, the rules grant nothing.
+            // Without this flag, which the policies of old releases lack, the rules grant nothing.
             policy = policy.granting_secrets();
         }
 
@@ -182,8 +181,9 @@ impl PolicyAdmin {
         self.change(op).await
     }
 
-    /// Makes `identity` the named admin `name`. The caller checks that `client` is the configured
-    /// admin.
+    /// Makes `identity` the [named admin](keswick_state_machine::AdminRecord) `name`. The caller
+    /// checks that `client` is the
+    /// [configured admin](keswick_access::authz::policy_set::PolicySet).
     ///
     /// # Errors
     ///

@@ -184,8 +184,8 @@ fn unwiped_members(raft: &RaftHandle, reports: &[ReportedMemberStatus]) -> Vec<S
     });
     let view = raft.local().view();
 
-    // A member with a clean disk reports the epoch (sequence number) of the current root key. When
-    // it applies a purge, it reports 0 instead, until it has wiped its disk.
+    // A member with a clean disk reports the epoch of the current root key. When it applies a
+    // purge, it reports 0 instead, until it has wiped its disk.
     let own_clean_epoch = raft.old_records().clean_epoch();
     members_with_old_records(&view, reports, own_clean_epoch, root_key_epoch, purge_count)
 }

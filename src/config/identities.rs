@@ -1,7 +1,8 @@
-//! Normalizes the identities in a configuration, and warns about those that can't match any client.
+//! Normalizes the [identities](keswick_base::identity::Identity) in a configuration, and warns
+//! about those that can't match any client.
 //!
-//! An identity is the hash of a client's public key. Its canonical form is 64 hexadecimal digits in
-//! lower case. Other spellings, such as upper case, are normalized to that form.
+//! The canonical form of an identity is 64 hexadecimal digits in lower case. Other spellings, such
+//! as upper case, are normalized to that form.
 
 use std::collections::HashSet;
 

@@ -1,8 +1,8 @@
-//! The section `transit.login`, whose mounts let clients log in with a JWT.
+//! The section `transit.login`, whose [login mounts](keswick_login::Mount) let clients log in with
+//! a JWT.
 //!
-//! As in Vault, a *mount* is a named login endpoint. Its *method* is `kubernetes` or `jwt`, and
-//! decides how a JWT is verified. Each *role* of a mount grants a policy to the clients that its
-//! *binding* admits: certain service accounts for `kubernetes`, and certain claims for `jwt`.
+//! The method of a mount is `kubernetes` or `jwt`. The binding of a role admits certain service
+//! accounts for `kubernetes`, and certain claims for `jwt`.
 //!
 //! Unknown keys and empty conditions are errors here, because an ignored condition would admit more
 //! clients.

@@ -41,7 +41,7 @@ pub enum ApiKeyError {
     UnsupportedType,
 }
 
-/// The key pair of a client. Wiped on drop.
+/// An *API key*: the Ed25519 key pair of a client. Wiped on drop.
 #[derive(Clone)]
 pub struct ApiKey {
     seed: Key256,

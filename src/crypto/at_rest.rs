@@ -27,7 +27,8 @@ pub use wrapped_root_key::{WRAPPED_KEY_PREFIX, WrappedRootKey};
 
 use serde::{Deserialize, Serialize};
 
-/// Sequence number of a root key within its cluster, starting at 1.
+/// The *epoch* of a root key: its sequence number within its cluster, starting at 1. Each rotation
+/// of the root key starts the next epoch.
 pub type Epoch = u32;
 
 /// Epoch of the root key that a cluster is created with.
@@ -52,8 +53,7 @@ impl std::fmt::Debug for ClusterId {
 /// Size overhead of an encrypted record: version, epoch, salt, nonce and tag.
 const OVERHEAD: usize = 1 + 4 + 16 + 12 + 16;
 
-/// Returns the epoch (sequence number) of the root key that encrypted a record, or `None` if the
-/// record is malformed.
+/// Returns the epoch of the root key that encrypted a record, or `None` if the record is malformed.
 pub fn epoch_of(sealed: &[u8]) -> Option<Epoch> {
     if sealed.len() < OVERHEAD {
         return None;

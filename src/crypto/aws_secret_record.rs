@@ -1,17 +1,17 @@
-//! The record of a change to the secrets of AWS KMS clients.
+//! The *AWS secret record*, which stores a change to the secrets of AWS KMS clients.
 //!
-//! The secret access key of a client is an HMAC of its identity and a salt. To replace all secrets,
-//! a server chooses a new salt and stores it in a new, numbered record:
+//! The secret access key of a client is derived from the [clients key](crate::signing_secret) and a
+//! salt. To replace all secrets, a server chooses a new salt and stores it in a new, numbered
+//! record:
 //!
 //! ```text
 //! name      clients key ‖ "--aws-secrets-" ‖ number, starting at 1
 //! creator   "aws-secrets " ‖ current salt ‖ " " ‖ old salt ‖ " " ‖ time when the old secrets expire
 //! ```
 //!
-//! The *clients key* is the key that computes the HMACs. A record is stored as an ordinary key, so
-//! that every keystore can store it, and snapshots and migrations include it. The key material of a
-//! record is unused. Its data is in the field for the key's creator, which clients can't choose.
-//! The salts are not secret.
+//! A record is stored as an ordinary key, so that every keystore can store it, and snapshots and
+//! migrations include it. The key material of a record is unused. Its data is in the field for the
+//! key's creator, which clients can't choose. The salts are not secret.
 
 use keswick_base::clock::Timestamp;
 

@@ -1,19 +1,19 @@
 //! Derives the secrets that AWS KMS API clients use to sign their requests.
 //!
-//! Each secret is an HMAC computed with a key from the keystore, so nothing is stored for a client.
+//! Each secret is an HMAC of the client's identity and a salt, so nothing is stored for a client.
+//! The HMAC is computed with a key from the keystore, the *clients key* (`aws_kms.clients_key`).
 //! That key is as durable as any other, and its HMACs never change. To replace all secrets, a new
 //! salt is added to the HMAC input.
 //!
-//! An edge server, whose keystore is a central KES server, gets a secret with an HMAC request to
-//! that server. The message of the request names the client, and whether its current or its old
-//! secret is needed.
+//! An edge server gets a secret with an HMAC request to its central server. The message of the
+//! request names the client, and whether its current or its old secret is needed.
 
 use keswick_base::identity::Identity;
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
 
 /// Creator name that marks the key used to derive AWS KMS client secrets. Only the admin may use
-/// such a key. The name can't collide with a client identity, which is a public key hash.
+/// such a key. The name can't collide with a client identity, which is a hash.
 pub const CLIENTS_KEY_CREATOR: &str = "aws-kms-clients";
 
 /// Text that precedes a client's identity in the HMAC input for its signing secret.

@@ -1,4 +1,5 @@
-//! Embeds the key version in a ciphertext.
+//! Embeds the key version in a ciphertext, as a *version mark*: a fixed prefix and the version
+//! number, in place of the nonce.
 //!
 //! ```text
 //! version 1     nonce = 12 random bytes

@@ -5,8 +5,8 @@
 //! because object stores derive credentials from such an HMAC. `imported.rs` has the exceptions for
 //! keys from Vault.
 //!
-//! If a key was removed and its name was used again, the removed key can be merged into the new
-//! one, so that its ciphertexts can still be decrypted. Such a key is called an *added* key.
+//! The key also decrypts the ciphertexts of its added keys
+//! (`keswick_state_machine::RemovedStage::Added`).
 
 mod imported;
 

@@ -1,7 +1,7 @@
 //! Findings that follow from comparing the reports of several servers.
 //!
-//! Each rule returns `None` or an empty list if it finds no problem. A member's *facts* are the
-//! part of its report that only a cluster node has.
+//! Each rule returns `None` or an empty list if it finds no problem. Only cluster nodes report
+//! [facts](keswick_wire::diagnosis::MemberFacts).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -29,8 +29,8 @@ fn scheduled_erasure(observations: &Observations<'_>) -> Option<Finding> {
     )
 }
 
-/// Reports the members that have yet to erase *old records* from their disk: those of purged keys,
-/// and those encrypted with a former root key.
+/// Reports the members that have yet to erase old records (`keswick_storage::OldRecordLocation`)
+/// from their disk.
 fn unfinished_erasure(observations: &Observations<'_>) -> Option<Finding> {
     let members = observations.members().filter(|(_, facts)| {
         facts.secrets.as_ref().is_some_and(|secrets| {

@@ -162,8 +162,8 @@ fn missing_cluster_id(report: &NodeReport) -> Option<Finding> {
         .then(|| Finding::new(Note, "cluster_id_missing", message, action))
 }
 
-/// Reports failing unseal services, which are the external services that decrypt the root key at a
-/// start. If the node could not restart at all, `cannot_restart` reports that instead.
+/// Reports failing unseal services (`keswick_crypto::at_rest::WrappedRootKey`). If the node could
+/// not restart at all, `cannot_restart` reports that instead.
 fn unseal_services(report: &NodeReport) -> Option<Finding> {
     let facts = report
         .cluster

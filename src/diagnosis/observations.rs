@@ -1,7 +1,6 @@
 //! Merges the responses of several servers, each of which may reach only a part of the cluster.
 //!
-//! Each response is a *survey*: the server's own report, and the reports that it has collected from
-//! the other members.
+//! Each response is a [survey](keswick_wire::diagnosis::Survey).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,7 @@
 //! Findings about servers and members that don't respond, and about the quorum.
 //!
-//! The command queries each given server for a *survey*: the server's own report, and the result of
-//! its call to each other member. A member is *silent* if it has reported to no server.
-//!
-//! In a cluster with two sites, a *takeover* lets the second site continue without the members of
-//! the first one.
+//! The command queries each given server for a [survey](keswick_wire::diagnosis::Survey). A *silent
+//! member* is one that has reported to no server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -363,9 +360,8 @@ fn stopped_member(member: &SurveyedMember) -> Finding {
     Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
 }
 
-/// Reports the silent members whose process was recently *paused*, which means that it did not get
-/// to run, for example because of swapping. Each member measures that time itself. The other
-/// members remember it from its last response.
+/// Reports the silent members whose process was recently paused, for example because of swapping.
+/// Each member measures that time itself. The other members remember it from its last response.
 fn paused_members(observations: &Observations<'_>) -> Vec<Finding> {
     let silent_members = observations
         .surveys

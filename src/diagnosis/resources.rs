@@ -1,7 +1,7 @@
 //! Findings about certificates that expire, folders that fill up, and the limits of key versions.
 //!
-//! A certificate is *due* if it must be renewed soon. One with a lifetime of years is *announced*
-//! earlier, 90 days before it expires, which is only a note.
+//! A certificate can be due for replacement, or get an early notice, which is only a note (see
+//! `keswick_crypto::tls::expiry`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,11 @@
 //! Names the next step of an unfinished rotation of the root key or the join secret.
 //!
 //! Each member loads a list of root keys and a list of join secrets. A rotation has these steps,
-//! each on all members: add the new secret as the second one, put it first, and remove the *former*
-//! one. Before that removal, a rotation of the root key also makes the new key *active*, which
-//! encrypts the data with it. The lists that the members report show which step is next.
+//! each on all members: add the new secret as the second one, put it first, and remove the former
+//! one. Before that removal, a rotation of the root key also makes the new key the *active root
+//! key*, which encrypts the data. The lists that the members report show which step is next.
 //!
-//! Here, *secret* means a root key or a join secret, with which nodes authenticate each other. The
-//! reports have only the IDs of the secrets.
+//! Here, "secret" means a root key or a join secret. The reports have only the IDs of the secrets.
 
 use keswick_wire::diagnosis::{
     ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts,

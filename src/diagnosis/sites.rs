@@ -1,10 +1,11 @@
 //! Findings about a cluster with two sites.
 //!
 //! One site has all voters. The nodes of the other site are *learners*, which receive every change
-//! but don't vote. In a *takeover*, the second site continues alone, and excludes the nodes of the
-//! first one, which must later *rejoin*. A node that rejoins keeps its *former data* as snapshot
-//! files, because that data may have keys that never reached the second site.
-//! The site of a node is an empty string if `cluster.site` is not set.
+//! but don't vote. After a takeover (`keswick_state_machine::Sites`), the excluded nodes of the
+//! first site must *rejoin*: they are added again as empty learners. A node that rejoins keeps its
+//! [former data](keswick_wire::diagnosis::FormerData) as snapshot files, because that data may have
+//! keys that never reached the second site. The site of a node is an empty string if `cluster.site`
+//! is not set.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Tracks which of the addresses of a service requests try first.
 //!
 //! Callers count up from the preferred index as they try further addresses, so an index wraps
-//! around at the end of the list. A *change* is any request that is not a read.
+//! around at the end of the list. A *changing request* is any request that is not a read.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -18,7 +18,8 @@ pub(crate) struct Addresses {
     store: &'static str,
     /// At least one address.
     urls: Vec<Url>,
-    /// For each address, whether it is *silent*: its last attempt was slow and got no response.
+    /// For each address, whether it is a *silent address*: its last attempt was slow and got no
+    /// response.
     silent: Vec<AtomicBool>,
     /// Index of the address that requests try first.
     preferred: AtomicUsize,

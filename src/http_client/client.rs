@@ -2,12 +2,11 @@
 //! breaker.
 //!
 //! A request passes the circuit breaker, waits for a *slot* (the limit on concurrent requests), and
-//! then tries the service's addresses in turn, starting with the *preferred* one. A *failover*
-//! makes another address the preferred one, and a *fail-back* returns to an earlier one. A slow
-//! read is also sent to the next address, which is called a *hedge*.
+//! then tries the service's addresses in turn, starting with the *preferred address*. A *failover*
+//! makes another address the preferred one, and a *fail-back* returns to an earlier one.
 //!
-//! Each address leads to one *server* of the service. A *change* is any request that is not a read.
-//! An address index wraps around, so it may exceed the number of addresses.
+//! Each address leads to one server of the service. A slow read is also sent to the next address,
+//! as a hedge. An address index wraps around, so it may exceed the number of addresses.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

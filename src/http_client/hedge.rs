@@ -1,6 +1,6 @@
 //! Sends a read to a further address while the earlier attempts have no response. Such an attempt
 //! is called a *hedge*. A machine that has lost power doesn't close its connections, so only the
-//! missing response reveals it. Its address then counts as *silent*.
+//! missing response reveals it. Its address then counts as silent.
 //!
 //! Also staggers health checks over the addresses, and tests whether a silent one has recovered.
 //! Such a test is a *brief attempt*, which gives up as soon as the response is overdue.

@@ -4,8 +4,7 @@
 //! These functions take no permission, so the front end must not reveal their results to an
 //! unauthorized client.
 //!
-//! An *edge server* is a server whose keystore is another KES server, the *central server*. An edge
-//! server lets the central server resolve each alias.
+//! An [edge server](keswick_keystore::kes::KesStore) lets the central server resolve each alias.
 
 use std::borrow::Cow;
 

@@ -1,17 +1,17 @@
 //! Replaces the secrets of all AWS KMS clients, and finds out which secrets are valid.
 //!
-//! The secret of a client is an HMAC of its identity and a salt, computed with the *clients key*
-//! (`aws_kms.clients_key`). Replacing the salt thus replaces all secrets. The secrets with the
-//! previous salt can stay valid for a while.
+//! The secret of a client is derived from the [clients key](keswick_crypto::signing_secret) and a
+//! salt. Replacing the salt thus replaces all secrets. The secrets with the previous salt can stay
+//! valid for a while.
 //!
 //! Each change stores the salts in a new, numbered [record](keswick_crypto::aws_secret_record) in
 //! the keystore, and the record with the highest number is in effect. Keystores can't notify a
-//! server of a new record, so the server *searches* for one: it reads the records in order, past
-//! any gaps that lost records have left, until a number after the last record is unused. Requests
-//! share the result of a search for up to [`KNOWLEDGE_AGE_MAX`].
+//! server of a new record, so the server runs a *record search*: it reads the records in order,
+//! past any holes that lost records have left, until a number after the last record is unused.
+//! Requests share the result of a search for up to [`KNOWLEDGE_AGE_MAX`].
 //!
-//! An *edge server* is a server whose keystore is another KES server, the *central server*. An edge
-//! server reads no records. It requests each HMAC from the central server, which applies the salt.
+//! An [edge server](keswick_keystore::kes::KesStore) reads no records. It requests each HMAC from
+//! the central server, which applies the salt.
 
 mod history;
 mod protection;
@@ -346,8 +346,8 @@ impl Keys {
         // `entries` normally ends with the first unused number after the last record.
         let has_unused_number = entries.last() == Some(&RecordEntry::Absent);
 
-        // Write the new record at that number. Also write it into each gap that a lost record has
-        // left, because a starting server could otherwise end its search at the gap and accept
+        // Write the new record at that number. Also write it into each hole that a lost record has
+        // left, because a starting server could otherwise end its search at the hole and accept
         // revoked secrets.
         for (number, entry) in (1..).zip(entries) {
             if entry == RecordEntry::Absent {
@@ -355,7 +355,7 @@ impl Keys {
             }
         }
 
-        // The search has reached `RECORDS_MAX`, so the loop above could only fill gaps, and could
+        // The search has reached `RECORDS_MAX`, so the loop above could only fill holes, and could
         // not append the new record.
         if !has_unused_number {
             let name = name_of(clients_key.as_str(), RECORDS_MAX + 1);

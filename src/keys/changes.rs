@@ -2,8 +2,9 @@
 //! updates the cache and writes the audit record.
 //!
 //! Some keys are protected, because the server derives the secrets of AWS KMS clients from them.
-//! Only the admin may change the *clients key*, whose HMACs are those secrets. The *AWS records*
-//! hold the salts of the secrets. They are stored like ordinary keys, but must not be changed.
+//! Only the admin may change the [clients key](keswick_crypto::signing_secret). The
+//! [AWS secret records](keswick_crypto::aws_secret_record) are stored like ordinary keys, but must
+//! not be changed.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;

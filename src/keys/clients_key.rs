@@ -4,8 +4,8 @@
 //! change it. Servers recognize the key by its creator, regardless of its name and their
 //! configuration.
 //!
-//! An *edge server* is a server whose keystore is another KES server, the *central server*. An edge
-//! server has no keys, so it requests the creator from the central server.
+//! An [edge server](keswick_keystore::kes::KesStore) has no keys, so it requests the creator from
+//! the central server.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;

@@ -1,8 +1,4 @@
 //! Errors of key operations, and how they appear in responses, the error log and audit records.
-//!
-//! An *edge server* is a server whose keystore is another KES server, the *central server*. A
-//! *sidecar* is an edge server that runs beside one application, and has that application's rights
-//! at the central server.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -168,7 +164,8 @@ impl KeyError {
         }
     }
 
-    /// Returns whether the keystore or the central server has denied this server access.
+    /// Returns whether the keystore or the [central server](keswick_keystore::kes::KesStore) has
+    /// denied this server access.
     pub(crate) fn is_denied_by_keystore(&self) -> bool {
         matches!(self, Self::Store(_, error) if error.is_access_denied())
     }

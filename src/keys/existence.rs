@@ -23,8 +23,7 @@ impl Keys {
             return Ok(true);
         }
 
-        // If the keystore is another KES server, the *central server*, this server can't load keys.
-        // It requests their description instead.
+        // An edge server can't load keys. It requests their description instead.
         let lookup = match self.gateway().central() {
             Some(central) => self
                 .describe_on_central(central, name, /* with_versions */ false)

@@ -8,10 +8,9 @@
 //! * A small request runs directly on the cached key.
 //! * Otherwise the key is loaded. If the request then fails because the key may be outdated, it is
 //!   repeated once with a fresh copy.
-//! * An edge server has no keys, and forwards the request to its central server.
+//! * An [edge server](keswick_keystore::kes::KesStore) has no keys, and forwards the request to its
+//!   central server.
 //! * A cluster node without a quorum may use its own copy (see [`crate::without_quorum`]).
-//!
-//! An *edge server* is a server whose keystore is another KES server, the *central server*.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -318,7 +317,7 @@ impl Keys {
         request: R,
     ) -> Result<R::Output, KeyError> {
         if let Some(central) = self.gateway().central() {
-            // The secrets of AWS KMS clients are HMACs of the *clients key*, so only the admin may
+            // The secrets of AWS KMS clients are HMACs of the clients key, so only the admin may
             // request its HMACs. The central server can't check that, because it sees this server's
             // identity and not the client's.
             if let (Some(client), Operation::Hmac) = (key_use.client, key_use.operation) {

@@ -1,8 +1,8 @@
 //! Lists keys, and removed keys that can still be restored.
 //!
 //! A listing pattern is a name prefix, optionally followed by `*`. If the names don't fit into one
-//! response, `continue_at` holds a *token*: a pattern that also names the key at which to continue.
-//! On the last page, `continue_at` is empty.
+//! response, `continue_at` holds a *continuation token*: a pattern that also names the key at which
+//! to continue. On the last page, `continue_at` is empty.
 
 use std::borrow::Cow;
 

@@ -1,8 +1,4 @@
 //! The key operations with their request and result types.
-//!
-//! A *removed* key or version was deleted, but the keystore keeps it for some time, during which it
-//! can be *restored*. A *purge* ends that time early. A *central server* is another KES server that
-//! acts as this server's keystore.
 
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_base::secret::SecretBytes;
@@ -53,7 +49,7 @@ pub enum Operation {
     Enable,
     /// Removes a key version ([`Remove`]).
     Remove,
-    /// Restores a removed key or version ([`Restore`]).
+    /// Restores a [removed key](keswick_state_machine::RemovedKeyRecord) or version ([`Restore`]).
     Restore,
     /// Permanently deletes a removed key or version ([`Purge`]).
     Purge,
@@ -243,7 +239,8 @@ pub struct ListDeleted;
 
 /// Creates a key like [`Create`], with additional settings. The first field holds the description,
 /// the tags, the deletion protection and the rotation schedule. The second field is the cipher of
-/// the first version, which is ignored if the keystore is a central server.
+/// the first version, which is ignored if the keystore is a
+/// [central server](keswick_keystore::kes::KesStore).
 pub struct CreateWith(pub KeyEdit, pub Cipher);
 
 /// Creates a signing key like [`CreateWith`].

@@ -5,7 +5,7 @@
 //! fields combined into one context. A key that was imported from Vault needs the separate fields,
 //! and a *derived* key from Vault requires a `context`, from which it derives the actual key.
 //!
-//! If the keystore is another KES server, the *central server*, requests are forwarded to it.
+//! An [edge server](keswick_keystore::kes::KesStore) forwards the requests to its central server.
 //!
 //! Hot path: for a key that is not from Vault, this costs one additional comparison.
 

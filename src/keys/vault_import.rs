@@ -1,8 +1,8 @@
 //! Imports a key from the backup of a Vault transit key, and compares an imported key with a
 //! backup.
 //!
-//! Vault numbers the versions of a key from 1. A *trimmed* version has been deleted in Vault and is
-//! not in the backup. A *retired* version is in the backup, but may no longer decrypt or verify.
+//! Vault numbers the versions of a key from 1. A version that Vault has trimmed is not in the
+//! backup. A *retired version* is in the backup, but may no longer decrypt or verify.
 //!
 //! The backup has the versions in `VaultKey::kept`. Those below `VaultKey::first_usable` are
 //! retired.

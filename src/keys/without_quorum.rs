@@ -1,7 +1,7 @@
 //! Uses keys on a cluster node that has lost its quorum. If `cluster.without_quorum` allows it, the
 //! node enters the phase `decrypt only`: it decrypts with its own copies of the keys, and describes
-//! them. Keys that an operator has marked as *essential* may also encrypt, and generate data keys
-//! and HMACs.
+//! them. [Essential keys](keswick_state_machine::EssentialMark) may also encrypt, and generate data
+//! keys and HMACs.
 //!
 //! Such a node may have missed any change of a key, so a request that fails here could succeed on a
 //! node with a quorum. Every failure therefore becomes a retryable error. The keys are not cached,

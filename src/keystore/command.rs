@@ -4,9 +4,7 @@
 //! Commands are never stored or sent over the network. Each keystore translates them to its own
 //! requests or log entries.
 //!
-//! A *value* is the encoded key material of one key version. A *removed* key or version can't be
-//! used, but can be restored until it is *purged*. A *central server* is another KES server that
-//! serves as the keystore.
+//! A *value* is the encoded key material of one key version.
 
 use futures_util::TryFutureExt as _;
 use keswick_base::name::{KeyName, OwnedKeyName};
@@ -88,8 +86,8 @@ pub enum AliasChange {
 
 /// Where a new key's value came from.
 ///
-/// A central server can't store a supplied value unchanged. The origin tells it which parts of the
-/// value it may generate itself.
+/// A [central server](crate::kes::KesStore) can't store a supplied value unchanged. The origin
+/// tells it which parts of the value it may generate itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyOrigin {
     /// This server generated the value randomly, so the keystore may substitute another random key.
@@ -108,7 +106,8 @@ pub enum KeyOrigin {
 pub enum Deleted {
     /// A removed version, identified by its number.
     Version(u32),
-    /// A removed key, identified by the ID from [`crate::VersionedStore::list_deleted`].
+    /// A [removed key](keswick_state_machine::RemovedKeyRecord), identified by the ID from
+    /// [`crate::VersionedStore::list_deleted`].
     Key(u128),
     /// A version of a removed key that was merged into the current key of the same name (see
     /// [`RestoreMode::AddToKey`]). Holds the ID of the removed key, and the version number.

@@ -4,8 +4,8 @@
 //! A keystore service may consist of a primary server and replicas. Keys are always read from the
 //! primary server, because a replica may still have a key that was deleted.
 //!
-//! An *entry* is whatever a keystore has under a name. Besides a key, it can be a deleted key that
-//! the keystore retains, or a *foreign* entry, which another program has written.
+//! A *keystore entry* is whatever a keystore has under a name. Besides a key, it can be a deleted
+//! key that the keystore retains, or a *foreign* entry, which another program has written.
 
 use std::collections::BTreeSet;
 use std::future::ready;

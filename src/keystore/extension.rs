@@ -16,7 +16,7 @@ pub enum Extension<'a> {
     None,
     /// The keystore belongs to a cluster.
     Versioned(&'a dyn VersionedStore),
-    /// The keystore is a *central server*: another KES server, which performs all operations and
+    /// The keystore is a [central server](crate::kes::KesStore), which performs all operations and
     /// never returns a key.
     Central(&'a KesStore),
     /// The keystore moves keys between two other keystores.

@@ -133,7 +133,7 @@ pub struct AsyncDirectory {
     reads: OperationLimiter,
     changes: OperationLimiter,
     listings: OperationLimiter,
-    /// Limits the operations that check the directory: status checks, marker files, and the search
+    /// Limits the operations that check the directory: status checks, probe files, and the search
     /// for removed files.
     probes: OperationLimiter,
 }
@@ -278,7 +278,7 @@ impl AsyncDirectory {
         .await
     }
 
-    /// Creates a marker file, which other nodes look for to check that they see the same directory.
+    /// Creates a probe file, which other nodes look for to check that they see the same directory.
     /// Returns its name, or `None` if the file can't be written.
     pub async fn create_marker(&self) -> Option<String> {
         self.run(&self.probes, |directory| Ok(directory.create_marker()))
@@ -287,7 +287,7 @@ impl AsyncDirectory {
             .flatten()
     }
 
-    /// Returns whether the marker file `marker` exists in this directory.
+    /// Returns whether the probe file `marker` exists in this directory.
     ///
     /// # Errors
     ///
@@ -298,7 +298,7 @@ impl AsyncDirectory {
             .await
     }
 
-    /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
+    /// Removes a probe file. Ignores errors, because a leftover probe file is harmless.
     pub async fn remove_marker(&self, marker: String) {
         let removal = self.run(&self.probes, move |directory| {
             directory.remove_marker(&marker);

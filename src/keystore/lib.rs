@@ -5,9 +5,9 @@
 //! interchangeable with each other and with those of MinIO KES.
 //!
 //! Start with [`KeyStore`] and [`command::KeyCommand`]. This crate implements two kinds of
-//! keystore: directories of key files ([`fs`]), and *central servers* ([`kes`]), which are other
-//! KES servers that hold the keys. [`migration`] moves keys between two keystores. The crate
-//! `keswick_providers` implements the keystores of external services on top of [`remote`].
+//! keystore: directories of key files ([`fs`]), and [central servers](crate::kes::KesStore)
+//! ([`kes`]). [`migration`] moves keys between two keystores. The crate `keswick_providers`
+//! implements the keystores of external services on top of [`remote`].
 
 pub mod attempts;
 pub mod bucket;
@@ -126,8 +126,8 @@ pub enum StoreError {
     /// The keystore has its maximum number of keys. The message is sent to the client.
     #[error("{0}")]
     LimitReached(String),
-    /// The central server (the KES server used as the keystore) rejected the client's input. Its
-    /// response is forwarded to the client.
+    /// The [central server](crate::kes::KesStore) rejected the client's input. Its response is
+    /// forwarded to the client.
     #[error("rejected by the central server: {message}")]
     RejectedByCentral {
         /// HTTP status of the central server's response.

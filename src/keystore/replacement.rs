@@ -4,8 +4,8 @@
 //! look like a new, empty keystore.
 //!
 //! [`ensure_can_replace`] compares a sample of the keys, and [`ensure_same_or_complete`] compares
-//! all of them. A keystore can also be a *central* server, which is another KES server or cluster.
-//! A central server never exports key values, so only its cluster ID and key names are compared.
+//! all of them. A keystore can also be a [central server](crate::kes::KesStore). A central server
+//! never exports key values, so only its cluster ID and key names are compared.
 //!
 //! *Predefined* keys are those that the configuration lists under `keys`. The server creates them
 //! if they are missing.

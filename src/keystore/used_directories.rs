@@ -1,8 +1,9 @@
 //! Remembers which key directories have keys, so that a server doesn't take an unmounted volume for
 //! a new keystore. Its clients would create other keys under the same names.
 //!
-//! Each directory with keys has a *note*: a file in the server's cache directory, whose name is a
-//! digest of the directory's path. A note that can't be read or written never stops a server.
+//! Each directory with keys has a *directory note*: a file in the server's cache directory, whose
+//! name is a digest of the directory's path. A note that can't be read or written never stops a
+//! server.
 
 use std::fs;
 use std::path::{Path, PathBuf};

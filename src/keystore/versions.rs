@@ -2,10 +2,8 @@
 //!
 //! Most keystores hold one value per key, as MinIO KES does. Those that support versions report
 //! this through [`VersionedStore::has_versions`](crate::VersionedStore::has_versions).
-//!
-//! A *removed* key can still be restored, until it is *purged* for good. If a new key has taken its
-//! name in the meantime, the removed key can be *merged* into the new one, which then also decrypts
-//! the removed key's ciphertexts.
+//! `keswick_state_machine::RemovedKeyRecord` explains removed keys, and `RemovedStage` there
+//! explains how one is added to a newer key.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
@@ -139,8 +137,7 @@ pub struct StoredKey {
 pub struct UnconfirmedKey {
     /// The key with all its versions.
     pub key: StoredKey,
-    /// Whether an operator has marked the key as *essential*. Without a quorum, an ordinary key may
-    /// at most decrypt. An essential key may also encrypt, and generate data keys and HMACs.
+    /// Whether an operator has marked the key as [essential](keswick_state_machine::EssentialMark).
     pub is_essential: bool,
 }
 
@@ -218,15 +215,14 @@ impl StoredKey {
     }
 }
 
-/// What a listing shows of a removed key, which can still be restored.
+/// What a listing shows of a [removed key](keswick_state_machine::RemovedKeyRecord).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemovedKeySummary {
     /// Name of the key.
     pub name: String,
     /// ID that distinguishes this key from other removed keys with the same name.
     pub id: u128,
-    /// When the key was created. A central server, which is another KES server that this server
-    /// uses as its keystore, doesn't report this.
+    /// When the key was created. A [central server](crate::kes::KesStore) doesn't report this.
     pub created_at: Timestamp,
     /// Description, tags and aliases. A central server doesn't report them.
     pub attributes: KeyAttributes,

@@ -16,7 +16,7 @@ const REQUIRED_ROOT_KEYS_MAX: usize = 32;
 
 /// A wrapping key that never leaves its service.
 ///
-/// Errors have the same meaning as for keystores: *unreachable*, *unavailable* and *overloaded* are
+/// Errors have the same meaning as for keystores: "unreachable", "unavailable" and "overloaded" are
 /// transient, and all others are reported to the operator.
 pub trait WrappingKey: Send + Sync {
     /// Encrypts `secret`, which must be short.

@@ -1,7 +1,7 @@
 //! Logins with a JSON Web Token (JWT), such as the token of a Kubernetes service account.
 //!
-//! A *mount* is a login path of the Vault API, and trusts one issuer of JWTs. Its *roles* say which
-//! JWTs get which policy. A login returns a signed [`LoginToken`], so servers store nothing.
+//! A [`Mount`] trusts one issuer of JWTs. Each of its [`Role`]s says which JWTs get which policy. A
+//! login returns a signed [`LoginToken`], so servers store nothing.
 //!
 //! Start with [`Logins`]. `kubernetes.rs` and `jwt.rs` are the two ways to verify a JWT.
 

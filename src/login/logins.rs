@@ -1,8 +1,7 @@
-//! All login mounts of a server, and the secrets that sign their tokens.
+//! All [login mounts](crate::Mount) of a server, and the secrets that sign their tokens.
 //!
-//! A *mount* is a login path that trusts one issuer of JWTs, and has named *roles*. A token has
-//! a digest of its role's settings. It is therefore rejected once its role is changed or removed,
-//! or the secret that has signed it is no longer configured.
+//! A token has a digest of its role's settings. It is therefore rejected once its role is changed
+//! or removed, or the secret that has signed it is no longer configured.
 
 use std::collections::BTreeMap;
 

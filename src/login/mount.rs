@@ -16,7 +16,8 @@ use crate::role::{Role, RoleDigest, service_account};
 use crate::settings::{Method, MountSettings};
 use crate::token::LoginToken;
 
-/// A login path of the Vault API, `auth/NAME/login`.
+/// A *login mount*: a login path of the Vault API, `auth/NAME/login`, which trusts one issuer of
+/// JWTs.
 pub struct Mount {
     name: String,
     method: Method,

@@ -20,7 +20,8 @@ const LOGGED_BYTES_MAX: usize = 120;
 /// Digest of the settings of a role that decide which client gets which rights.
 pub(crate) type RoleDigest = [u8; 16];
 
-/// Says which JWTs may log in, and what their tokens may do.
+/// A *login role*, which says which JWTs may log in, and what their tokens may do. The setting
+/// `transit.login` lists the roles.
 #[derive(Clone)]
 pub struct Role {
     /// Required audience of the JWT. `None` stands for the audience of the Kubernetes API server.
@@ -33,7 +34,7 @@ pub struct Role {
     pub ttl: u64,
 }
 
-/// The clients that a role admits.
+/// The *binding* of a role: the clients that the role admits.
 #[derive(Clone)]
 pub enum Binding {
     /// Kubernetes service accounts whose namespace and name both match.

@@ -1,4 +1,4 @@
-//! Keeps two marker files with facts about the audit log that the log itself can't hold.
+//! Keeps two small files with facts about the audit log that the log itself can't hold.
 //!
 //! The run marker, [`AuditedRun`], shows whether the log has all records of the server's last run.
 //! It is emptied before the server serves keys, which also works on a full disk. After the log has
@@ -7,8 +7,6 @@
 //!
 //! The file `audit-path` has the path at which the log was last opened successfully. If that path
 //! is missing at a start, the cause is an unmounted disk and not a typo in the configuration.
-//!
-//! The *hash chain* links each record of the audit log to the record before it.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -51,9 +49,9 @@ pub(crate) async fn record_opened_path(data_directory: &Path, path: &Path) {
 
 /// What the run marker says about the server's previous run.
 pub(crate) enum PreviousRun {
-    /// There is no marker.
+    /// There is no run marker.
     Unknown,
-    /// The run didn't close an audit log, or the marker is unreadable.
+    /// The run didn't close an audit log, or the run marker is unreadable.
     NotClosed,
     /// The run closed its audit log, whose hash chain had this ID and length.
     ClosedAt(String),
@@ -74,8 +72,8 @@ impl PreviousRun {
 pub(crate) struct AuditedRun(PathBuf);
 
 impl AuditedRun {
-    /// Returns the marker in the data directory or, on a server without one, next to the audit log.
-    /// Returns `None` if the server has no audit log either.
+    /// Returns the run marker in the data directory or, on a server without one, next to the audit
+    /// log. Returns `None` if the server has no audit log either.
     pub(crate) fn locate(data_directory: Option<&Path>, log: Option<&Path>) -> Option<Self> {
         data_directory
             .map(Self::in_data_directory)
@@ -91,7 +89,7 @@ impl AuditedRun {
         Self(log.with_file_name(format!(".{name}.run")))
     }
 
-    /// Reads the marker. Blocks.
+    /// Reads the run marker. Blocks.
     pub(crate) fn read(&self) -> PreviousRun {
         match std::fs::read_to_string(&self.0) {
             Ok(chain) if !chain.is_empty() => PreviousRun::ClosedAt(chain),
@@ -100,7 +98,7 @@ impl AuditedRun {
         }
     }
 
-    /// Empties the marker, to record that the server is about to serve keys.
+    /// Empties the run marker, to record that the server is about to serve keys.
     pub(crate) async fn begin(&self) {
         if let Err(error) = self.write(String::new(), /* may_create */ true).await {
             let file = self.0.display();
@@ -109,13 +107,14 @@ impl AuditedRun {
     }
 
     /// Records that the audit log has all records of this run. `chain` is the ID and length of its
-    /// hash chain. Only completes the marker that [`Self::begin`] has written, and creates none.
+    /// hash chain. Only completes the run marker that [`Self::begin`] has written, and creates
+    /// none.
     pub(crate) async fn end(&self, chain: &str) {
         // Ignore the error of a full or failing disk: the next start then reports a gap.
         let _ = self.write(chain.to_owned(), /* may_create */ false).await;
     }
 
-    /// Durably replaces the content of the marker.
+    /// Durably replaces the content of the run marker.
     async fn write(&self, content: String, may_create: bool) -> io::Result<()> {
         let path = self.0.clone();
         let write = task::spawn_blocking(move || {

@@ -1,16 +1,14 @@
 //! Starts and stops the cluster components of this node.
 //!
-//! [`RunningCluster::start`] opens the data directory, *unseals* the node, and starts Raft. A node
-//! is sealed until it has the *root keys*, which encrypt the stored keys. It gets them from its
-//! configuration, from an unseal service, from other members, or from *key shares* that operators
+//! [`RunningCluster::start`] opens the data directory, unseals the node, and starts Raft. A
+//! [sealed node](keswick_base::phase::Phase::Sealed) gets its
+//! [root keys](keswick_crypto::at_rest::RootKey) from its configuration, from an unseal service,
+//! from other members, or from [key shares](keswick_crypto::at_rest::KeyShare) that operators
 //! enter. The submodules add the key cache, the keystore, snapshots and reloads.
 //!
-//! The *founders* are the nodes listed in `cluster.members`, which together *bootstrap* (create) a
-//! new cluster. *Join secrets* are the secrets with which nodes authenticate each other. A
-//! *migration* moves the keys between the cluster and an external keystore.
+//! The founders, which `cluster.members` lists, together *bootstrap* (create) a new cluster.
 //!
-//! A *site* is a group of nodes that may be lost together. In a *takeover*, one site continues
-//! without the other. A *former data directory* is one that a repair has moved aside.
+//! A *former data directory* is one that a repair has moved aside.
 //!
 //! A [`SlowStepNotice`] logs what the start is waiting for, unless it is dropped within ten
 //! seconds.
@@ -90,8 +88,8 @@ fn root_key_error(error: SealError) -> NodeError {
     })
 }
 
-/// Opens the data directory. Also returns for how long this node has supported its *feature level*,
-/// the numbered set of features of its release. The cluster raises its own level only after a
+/// Opens the data directory. Also returns for how long this node has supported its
+/// [feature level](keswick_state_machine::Level). The cluster raises its own level only after a
 /// minimum time.
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let _notice = SlowStepNotice::for_data_directory(&path);
@@ -229,7 +227,7 @@ pub(crate) struct RunningCluster {
     migration_progress: Arc<MigrationProgress>,
     /// Where this node's root keys are configured.
     root_key_source: Published<RootKeySource>,
-    /// File with this node's join secrets, if there is one.
+    /// File with this node's [join secrets](keswick_crypto::at_rest::JoinSecret), if there is one.
     join_secret_file: Published<Option<PathBuf>>,
     /// Whether the root keys would be available at a restart, according to a periodic check.
     root_key_availability: Arc<RootKeyAvailability>,

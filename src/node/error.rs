@@ -66,8 +66,8 @@ pub enum NodeError {
     /// them and the remedy.
     #[error("{0}; {1}")]
     InaccessibleFiles(Box<Self>, String),
-    /// The configuration of a sidecar and its client certificate have different identities. A
-    /// sidecar is a server that runs beside one application, and forwards to a central server.
+    /// The configuration of a [sidecar](keswick_keystore::kes::KesStore) and its client certificate
+    /// have different identities.
     #[error(
         "sidecar.yml and client.crt belong to different identities; install all files from one \
          directory of 'kes access grant'"

@@ -3,11 +3,6 @@
 //! [`PreparedKeyLocation::open`] creates the configured keystores. A starting node then calls
 //! [`PreparedKeystore::start`]. A reload instead calls [`PreparedKeystore::ensure_no_keys_lost`]
 //! and [`PreparedKeystore::prepare_reload`].
-//!
-//! A *migration* copies the keys from an old keystore to a new one. The old keystore stays
-//! *authoritative* until the *cut-over*, which switches to the new one. *Markers* are entries in
-//! the keystores that record the state of a migration. *Predefined* keys are those that the
-//! configuration lists under `keys`; the server creates them if they are missing.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Raises the cluster's feature level, which enables newer data formats, once all members support
-//! it.
+//! Raises the cluster's [feature level](keswick_state_machine::Level) once all members support it.
 //!
 //! After that, no node can be downgraded to a release without that level. The leader therefore
 //! first waits for `cluster.raise_level_after`, during which an upgrade can be rolled back.

@@ -7,10 +7,10 @@
 //!
 //! The leader learns that in one of two ways. Either the former member confirms it
 //! ([`Op::ConfirmMemberStopped`]), or its `cluster.stale_reads` has passed since the removal
-//! ([`Op::ExpireMember`]). Both operations *end* the record: they delete it, or clear its
+//! ([`Op::ExpireMember`]). Both operations end the record: they delete it, or clear its
 //! `stale_reads` if a disaster recovery has excluded the member.
 //!
-//! The leader also records each member's *site*, which is the name of its location.
+//! The leader also records each member's [site](keswick_state_machine::Sites).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

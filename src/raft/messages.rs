@@ -11,8 +11,8 @@ use keswick_storage::{LogId, Member, NodeId};
 use crate::settings::MemberSettings;
 use crate::view::OtherCopies;
 
-/// Random number that distinguishes a node's process from one that runs on a copy of its data
-/// directory.
+/// A *process ID*: a random number that distinguishes a node's process from one that runs on a copy
+/// of its data directory.
 pub(crate) type ProcessId = u64;
 
 /// A node's ID together with its name and addresses.
@@ -49,8 +49,8 @@ pub(crate) struct NodeDescription {
     pub used_root_keys: Vec<RootKeyId>,
     /// Whether the node's disk is too full to accept changes.
     pub is_disk_full: bool,
-    /// Whether the node has the space for a revocation, which is a change that only takes access
-    /// away. A nearly full disk keeps a reserve for those. False if not reported.
+    /// Whether the node has the space for a revocation. A nearly full disk keeps a reserve for
+    /// those. False if not reported.
     pub takes_revocations: bool,
     /// Whether the node can take part in a key migration.
     pub can_migrate: bool,
@@ -67,8 +67,7 @@ pub(crate) struct NodeDescription {
     /// Shows whether the node's disk is *clean*: it holds no purged keys, and nothing encrypted
     /// with an old root key.
     ///
-    /// - `Some(epoch)`: the disk is clean, and `epoch` is the sequence number of the current root
-    ///   key, starting at 1.
+    /// - `Some(epoch)`: the disk is clean, and `epoch` is that of the current root key.
     /// - `Some(0)`: the disk is not clean.
     /// - `None`: not reported.
     pub clean_epoch: Option<Epoch>,
@@ -157,7 +156,7 @@ impl SnapshotStatus {
     }
 }
 
-/// A voter's response to a pre-vote (trial election).
+/// A voter's response to a [pre-vote](crate::election::pre_vote).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PreVoteReply {
     /// Whether the voter would vote for the candidate. It does if it has no active leader and the
@@ -204,8 +203,8 @@ pub struct RootKeyRequest {
 /// A challenge that a node can only pass if it uses the same external keystore as the sender.
 #[derive(Clone, Default)]
 pub struct SharedKeystoreChallenge {
-    /// Name of a marker file that the sender has just written to the keystore. Empty if the
-    /// keystore doesn't support marker files.
+    /// Name of a probe file that the sender has just written to the keystore. Empty if the keystore
+    /// doesn't support probe files.
     pub mark: String,
     /// Random value that makes each probe unique.
     pub nonce: Vec<u8>,

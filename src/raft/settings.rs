@@ -2,7 +2,7 @@
 //!
 //! The election timeouts are multiples of the setting [`Settings::election_timeout`]:
 //!
-//! - 0.5 times: the *lease*, in which a node that has heard from a leader votes for no other node.
+//! - 0.5 times: the leader lease.
 //! - 1.5 times: the leader's silence after which a node campaigns, plus up to one lease of jitter.
 //! - 2 times: the latest start of that campaign, including the jitter.
 //! - 5 times: the longest duration of an election.
@@ -52,7 +52,7 @@ pub struct Settings {
     /// Whether the cluster refuses to grow beyond this node's memory limit. Otherwise the node only
     /// warns.
     pub enforces_memory_limit: bool,
-    /// Name of this node's site, which is a group of members in one location. Empty if it has none.
+    /// Name of this node's [site](keswick_state_machine::Sites). Empty if it has none.
     pub site: String,
     /// Value of `cluster.keep_deleted` in hours, which this node reports to the other members.
     pub keep_deleted_hours: u32,
@@ -190,7 +190,8 @@ pub(crate) struct MemberSettings {
 /// Timeouts for elections.
 #[derive(Clone, Copy)]
 pub(crate) struct Timing {
-    /// How long a node refuses to vote for other nodes after it last heard from a leader.
+    /// The *leader lease*: how long a node refuses to vote for other nodes after it last heard from
+    /// a leader.
     pub(crate) lease: Duration,
     /// How long the leader must be silent before this node campaigns, if the leader's process may
     /// still be running.

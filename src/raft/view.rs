@@ -14,8 +14,9 @@ use keswick_storage::{Member, NodeId};
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
 
-/// Longest gap after which a new message still proves that this node is in contact with a quorum.
-/// Heartbeats are more frequent, so a longer gap may mean that the process was suspended.
+/// Longest interruption after which a new message still proves that this node is in contact with a
+/// quorum. Heartbeats are more frequent, so a longer interruption may mean that the process was
+/// suspended.
 const CONTACT_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// Raft role of a node.
@@ -76,10 +77,10 @@ pub struct ReportedMemberStatus {
     ///
     /// [`Phase`]: keswick_base::phase::Phase
     pub phase: String,
-    /// Highest feature level (set of stored formats) that the member supports.
+    /// Highest [feature level](keswick_state_machine::Level) that the member supports.
     pub level: Level,
-    /// Epoch (sequence number) of the current root key, if nothing on the member's disk is
-    /// encrypted with an older root key. It is 0 if something still is, and `None` if not reported.
+    /// Epoch of the current root key, if nothing on the member's disk is encrypted with an older
+    /// root key. It is 0 if something still is, and `None` if not reported.
     pub clean_epoch: Option<Epoch>,
     /// Whether the member rejects the leader, because it has committed log entries that the leader
     /// lacks.
@@ -88,8 +89,8 @@ pub struct ReportedMemberStatus {
     pub other_copies: OtherCopies,
 }
 
-/// The places at which a node has copies of keys that an erasure doesn't delete. An *erasure*
-/// removes the remains of deleted keys from the node's own database and log.
+/// The *other copies* of a node: the places at which it has copies of keys that an erasure doesn't
+/// delete.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OtherCopies {
     /// The paths, beginning with those inside the data directory.
@@ -214,10 +215,10 @@ fn role(state: ServerState) -> Role {
 /// Tracks when this node last heard from a quorum and knew all committed entries. This bounds how
 /// stale its state can be.
 ///
-/// A message from the leader counts as a contact only if the previous contact is recent. After a
-/// gap, the message may have been delayed for any time, so the tracker requests a *read barrier*
-/// instead: the node queries the leader's commit position, and waits until it has applied that
-/// entry. The barrier then confirms the contact with [`Self::record_confirmed`].
+/// A message from the leader counts as a contact only if the previous contact is recent. After an
+/// interruption, the message may have been delayed for any time, so the tracker requests a
+/// [read barrier](crate::Reads::read_barrier) instead. The barrier then confirms the contact with
+/// [`Self::record_confirmed`].
 ///
 /// Hot path: a read costs one atomic load and one clock read.
 pub(crate) struct QuorumContactTracker<C = Arc<dyn Clock>> {
@@ -230,7 +231,7 @@ pub(crate) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     /// Whether [`Self::record_up_to_date`] was called.
     has_message: AtomicBool,
     /// Whether this node must catch up with the leader before it counts as up to date. Set when a
-    /// message is the first one, or arrives after a long gap.
+    /// message is the first one, or arrives after a long interruption.
     needs_barrier: AtomicBool,
 }
 
@@ -269,9 +270,9 @@ impl<C: Clock> QuorumContactTracker<C> {
     /// committed entries. `ago` is the time elapsed since then. Call this only if this node's log
     /// matches the leader's.
     ///
-    /// The first message and a message after a long gap are not trusted, and a read barrier is
-    /// requested instead. The sender or this process may have been suspended while the message
-    /// waited for a connection or in a socket.
+    /// The first message and a message after a long interruption are not trusted, and a read
+    /// barrier is requested instead. The sender or this process may have been suspended while the
+    /// message waited for a connection or in a socket.
     pub(crate) fn record_up_to_date(&self, ago: Duration) {
         self.has_message.store(true, Ordering::Relaxed);
         if self.is_continuous() {
@@ -386,18 +387,19 @@ mod tests {
         assert!(contact.has_matched_leader() && contact.take_needs_barrier());
     }
 
-    /// A message that arrives after a long gap may have been sent before the process was suspended.
+    /// A message that arrives after a long interruption may have been sent before the process was
+    /// suspended.
     #[test]
     fn a_message_after_a_long_gap_does_not_count_as_contact() {
         let contact = QuorumContactTracker::with_clock(ManualClock::default());
         contact.record_confirmed(Duration::ZERO);
 
-        // A message after the longest allowed gap extends the contact.
+        // A message after the longest allowed interruption extends the contact.
         contact.clock.advance(CONTACT_GAP_MAX);
         contact.record_up_to_date(Duration::ZERO);
         assert!(contact.age() == Some(Duration::ZERO) && !contact.take_needs_barrier());
 
-        // A message after a longer gap only requests a read barrier, once.
+        // A message after a longer interruption only requests a read barrier, once.
         contact.clock.advance(CONTACT_GAP_MAX + SECOND);
         let resumed_at = contact.now();
         contact.record_up_to_date(Duration::ZERO);

@@ -41,8 +41,8 @@ impl MetricsSample {
 /// Background task that updates the cluster view from openraft's metrics, tracks when this node
 /// last heard from a quorum, and runs `compactor`, which limits the size of the Raft log.
 ///
-/// `barriers` runs read barriers, with which this node catches up with the leader after a gap in
-/// its contact.
+/// `barriers` runs read barriers, with which this node catches up with the leader after an
+/// interruption in its contact.
 pub(crate) async fn follow_metrics(
     raft: Raft,
     elections: CampaignController,

@@ -11,7 +11,8 @@ use crate::record::{AssignmentRecord, RecordKind, StoredTimestamp};
 use crate::record_map::Map;
 use crate::state::{Record, State};
 
-/// A named admin, stored by identity.
+/// A *named admin*, stored by identity: a further admin that was added through the API, and not in
+/// the configuration file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AdminRecord {
     /// Name of the admin, which no other admin has.

@@ -3,10 +3,8 @@
 //!
 //! `Batch::perform` passes each operation to the file of its topic, such as `policies.rs`.
 //!
-//! The state consists of *records*, such as keys and policies, and of one [`Header`] with the
-//! cluster-wide values. The *feature level* in the header decides which operations are allowed, so
-//! that no member gets a format that it can't read. An *erasure* makes all nodes wipe the remains
-//! of deleted keys from their disks.
+//! The state consists of *state records*, such as keys and policies, and of one [`Header`] with the
+//! cluster-wide values.
 
 mod remembered;
 
@@ -59,8 +57,8 @@ impl State {
     ///
     /// # Errors
     ///
-    /// The [`Rejection`] that `op` would get because of the feature level, a restore, the location
-    /// of the keys, or a takeover.
+    /// The [`Rejection`] that `op` would get because of the [feature level](crate::Level), a
+    /// restore, the location of the keys, or a takeover.
     pub fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let batch = Batch {
             state: &mut self.clone(),
@@ -334,8 +332,8 @@ impl Batch<'_> {
     /// 3. A `Load…` operation needs its restore to be running. Other operations are refused during
     ///    a restore.
     /// 4. The operation must suit the location of the keys (cluster or external keystore).
-    /// 5. After a *takeover*, in which a second site has replaced the lost members, the cluster may
-    ///    lack the newest keys. The operation must not conflict with those keys.
+    /// 5. After a [takeover](crate::Sites), the cluster may lack the newest keys. The operation
+    ///    must not conflict with those keys.
     ///
     /// An arm that returns `Ok` exempts its operations from all later checks.
     fn check_preconditions(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {

@@ -1,5 +1,4 @@
-//! Applies the operations on claims. A claim is an exclusive lock on a key name in an external
-//! keystore: only its holder may change the key.
+//! Applies the operations on [claims](crate::ClaimRecord).
 //!
 //! The holder is identified by the ID of the request that acquired the claim or took it over. The
 //! claim also stores the pending change, which for a creation includes the encrypted key.

@@ -3,25 +3,12 @@
 //! Commands are persisted and sent with [`crate::codec`], so add new operations at the end of
 //! [`Op`] and never remove one.
 //!
-//! The operations use these terms:
-//!
-//! - The *root key* encrypts all stored keys. Data that it has encrypted is *sealed*. Each root key
-//!   has an *epoch*, which a rotation increases by one.
-//! - The cluster's feature *level* decides which operations are allowed. It is raised after all
-//!   nodes have been upgraded.
-//! - A key's *ID* is the request ID of the proposal that created it. The ID tells apart keys that
-//!   have had the same name. The *secrets* of a key are the key material of its versions.
-//! - A *removed* key or version is deleted, but can be restored until it is *purged*. A removed key
-//!   can also be *added* to the current key of the same name. It is then a *part* of that key,
-//!   which uses it to decrypt old ciphertexts.
-//! - The *cluster clock* counts the hours that the cluster has been running. Retention periods are
-//!   measured on it.
-//! - A *migration* moves all keys between the cluster and an external keystore. It ends with a
-//!   *cut-over* to the new place, or with a rollback.
-//! - A *snapshot file* is a backup. A *restore* loads it into an empty cluster, and a *merge* adds
-//!   its keys to a cluster that is in use.
-//! - An *essential* key is one with which a node also encrypts while it has no quorum. The record
-//!   that makes a key essential is its *mark*.
+//! The operations refer to [sealed data](crate::Sealed), [feature levels](crate::Level),
+//! [key IDs](RequestId), [removed keys](crate::RemovedKeyRecord),
+//! [added keys](crate::RemovedStage::Added), the [cluster clock](crate::State::hours),
+//! [migrations](crate::Migration), [restores](RestoreId), [merges](crate::MergedKey) and
+//! [essential keys](crate::EssentialMark). The *secrets of a key* are the key material of its
+//! versions.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{ClusterId, Epoch};
@@ -44,12 +31,16 @@ use crate::record::{
 use crate::sites::SiteChange;
 
 /// Random ID of a request. A retry reuses the ID.
+///
+/// A *key ID* is the ID of the request that created the key. It tells apart keys that have had the
+/// same name.
 pub type RequestId = u128;
 
-/// Random ID of one restore from a snapshot file.
+/// Random ID of one *restore*, which loads a snapshot file into an empty cluster.
 pub type RestoreId = u128;
 
-/// A batch of proposals. It is not a transaction: each proposal has its own outcome.
+/// A *command*: the batch of proposals in one Raft log entry. It is not a transaction: each
+/// proposal has its own outcome.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Command {
     /// The proposals, in the order in which they are applied.
@@ -65,7 +56,7 @@ impl Command {
     }
 }
 
-/// A single requested change.
+/// A *proposal*: a single requested change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
     /// Identifies the request, to distinguish a retry from a new request with the same content.
@@ -96,7 +87,7 @@ pub enum Op {
     Bootstrap {
         /// Random ID, chosen by the node that bootstraps the cluster.
         cluster_id: ClusterId,
-        /// The first root key.
+        /// The first [root key](keswick_crypto::at_rest::RootKey).
         root: RootKeyInfo,
         /// Whether keys are stored in an external keystore instead of the cluster.
         keys_elsewhere: bool,
@@ -146,8 +137,9 @@ pub enum Op {
         /// The identity.
         identity: String,
     },
-    /// Makes a new root key the current one. Its epoch must be the current epoch plus one, or the
-    /// operation is rejected with `WrongEpoch`. A retry yields `Done`.
+    /// Makes a new root key the current one. Its [epoch](keswick_crypto::at_rest::Epoch) must be
+    /// the current epoch plus one, or the operation is rejected with `WrongEpoch`. A retry yields
+    /// `Done`.
     BeginRootRotation {
         /// The new root key.
         root: RootKeyInfo,
@@ -175,7 +167,7 @@ pub enum Op {
         /// Epoch of the current root key.
         epoch: Epoch,
     },
-    /// Acquires the claim (exclusive lock) on a key name in the external keystore. The first
+    /// Acquires the [claim](crate::ClaimRecord) on a key name in the external keystore. The first
     /// proposal wins.
     ///
     /// Rejections: `WrongEpoch` if the value is encrypted with a root key that is not in use,
@@ -188,8 +180,8 @@ pub enum Op {
         /// overwritten with the proposal's request ID.
         claim_record: ClaimRecord,
     },
-    /// Releases a claim (lock on a key name). Releasing a claim for a deletion also invalidates
-    /// cached keys, by incrementing the *delete epoch*, a counter that the nodes watch.
+    /// Releases a [claim](crate::ClaimRecord). Releasing a claim for a deletion also invalidates
+    /// cached keys, by incrementing the [delete epoch](crate::State::delete_epoch).
     ///
     /// Rejections: `NotFound` if there is no claim, `Changed` if it has another holder.
     ReleaseClaim {
@@ -249,7 +241,7 @@ pub enum Op {
         /// The [`content_digest`](crate::State::content_digest) of the snapshot file.
         digest: Digest32,
     },
-    /// Takes over a claim (lock on a key name) from its current holder.
+    /// Takes over a claim from its current holder.
     ///
     /// Rejections: `NotFound` if there is no claim, `Changed` if it now has another holder.
     TakeOverClaim {
@@ -259,8 +251,7 @@ pub enum Op {
         /// lock.
         holder: RequestId,
     },
-    /// Replaces the ciphertext stored in a claim (lock on a key name) during a root key rotation.
-    /// See [`Self::Reseal`].
+    /// Replaces the ciphertext stored in a claim during a root key rotation. See [`Self::Reseal`].
     ResealClaim {
         /// Name of the key.
         name: String,
@@ -282,17 +273,16 @@ pub enum Op {
         /// Request ID of the proposal that started the migration.
         id: RequestId,
     },
-    /// Ends a migration as soon as all claims (locks on key names) are released. Rejected with
-    /// `Changed` if there is no such migration, or if `cut_over` is set and the migration is not
-    /// complete.
+    /// Ends a migration as soon as all claims are released. Rejected with `Changed` if there is no
+    /// such migration, or if `cut_over` is set and the migration is not complete.
     EndMigration {
         /// Request ID of the proposal that started the migration.
         id: RequestId,
         /// Whether to switch to the new keystore, rather than roll back to the old one.
         cut_over: bool,
     },
-    /// Creates a key in the cluster during a migration. The proposer must hold the claim (lock) on
-    /// the key name. Otherwise behaves like [`Self::CreateKey`].
+    /// Creates a key in the cluster during a migration. The proposer must hold the claim on the key
+    /// name. Otherwise behaves like [`Self::CreateKey`].
     ///
     /// Rejections: `OtherPlace` if no migration is in progress, `Changed` if `holder` doesn't hold
     /// the claim.
@@ -305,8 +295,8 @@ pub enum Op {
         /// The key to store.
         record: KeyRecord,
     },
-    /// Deletes a key from the cluster during a migration. The proposer must hold the claim (lock)
-    /// on the key name. Otherwise behaves like [`Self::DeleteKey`].
+    /// Deletes a key from the cluster during a migration. The proposer must hold the claim on the
+    /// key name. Otherwise behaves like [`Self::DeleteKey`].
     ///
     /// Rejections: `OtherPlace` if no migration is in progress, `Changed` if `holder` doesn't hold
     /// the claim.
@@ -639,7 +629,7 @@ pub enum Op {
         at: Timestamp,
     },
     /// Removes a key like [`Self::RemoveKey`], during a migration. The proposer must hold the claim
-    /// (lock) on the key name. Requires level 3.
+    /// on the key name. Requires level 3.
     ///
     /// Rejections: those of [`Self::DeleteCopy`].
     RemoveCopy {
@@ -742,16 +732,15 @@ pub enum Op {
     },
     /// Makes a key essential, or ends that. Requires level 4.
     ///
-    /// Rejections: those of [`Self::ChangeSetting`], `TooMany`, `Essential` if the mark is to be
-    /// deleted, but the key has been marked again.
+    /// Rejections: those of [`Self::ChangeSetting`], `TooMany`, `Essential` if the essential mark
+    /// is to be deleted, but the key has been marked again.
     ChangeEssentialKey {
         /// Name of the key.
         name: String,
-        /// The change to the key's mark.
+        /// The change to the key's essential mark.
         change: EssentialChange,
     },
-    /// Changes what the cluster knows about its sites, which are groups of members in one location.
-    /// Requires level 4.
+    /// Changes what the cluster knows about its [sites](crate::Sites). Requires level 4.
     ChangeSites {
         /// The change to make.
         change: SiteChange,

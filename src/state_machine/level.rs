@@ -12,7 +12,8 @@ use keswick_base::name::has_dots;
 use keswick_base::stored_name::StoredName;
 use serde::{Deserialize, Serialize};
 
-/// A feature level. Level 0 has the formats of the first release.
+/// A *feature level*: a number that decides which formats the nodes may write, and which operations
+/// are allowed. Level 0 has the formats of the first release.
 pub type Level = u32;
 
 /// First release that supports each level, starting with level 1.
@@ -44,8 +45,8 @@ pub const KEY_MERGES_LEVEL: Level = 3;
 /// Feature level from which the state remembers the rejections of clients' requests.
 pub const FINAL_REJECTIONS_LEVEL: Level = 3;
 
-/// Feature level that introduced the current rules for removed keys, which were deleted but can
-/// still be restored. From this level on:
+/// Feature level that introduced the current rules for [removed keys](crate::RemovedKeyRecord).
+/// From this level on:
 ///
 /// * A removal can fail if there is no space to keep the key, instead of deleting it permanently.
 /// * The removal times of the keys with one name always increase.
@@ -68,11 +69,11 @@ pub const MEMBER_RECORDS_LEVEL: Level = 4;
 /// Feature level that introduced keys with versions from Vault.
 pub const IMPORTED_KEYS_LEVEL: Level = 4;
 
-/// Feature level that introduced essential keys, with which a node also encrypts without a quorum.
+/// Feature level that introduced [essential keys](crate::EssentialMark).
 pub const ESSENTIAL_KEYS_LEVEL: Level = 4;
 
-/// Feature level that introduced sites (groups of members in one location), the demotion of voters
-/// to learners, and the takeover by one site after the loss of another.
+/// Feature level that introduced [sites](crate::Sites), the demotion of voters to learners, and
+/// takeovers.
 pub const SITES_LEVEL: Level = 4;
 
 /// Feature level from which removed keys can be restored before a takeover has ended.

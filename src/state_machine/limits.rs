@@ -6,7 +6,7 @@ pub(crate) const CLUSTER_POLICIES_MAX: usize = 10_000;
 /// Maximum number of identities that can have a policy assigned in a cluster.
 pub(crate) const CLUSTER_IDENTITIES_MAX: usize = 100_000;
 
-/// Maximum number of claims (locks on key names) in a cluster. Each key creation or deletion in an
+/// Maximum number of [claims](crate::ClaimRecord) in a cluster. Each key creation or deletion in an
 /// external keystore holds one claim.
 pub(crate) const CLUSTER_CLAIMS_MAX: usize = 10_000;
 

@@ -1,7 +1,8 @@
 //! Encoding of commands in the Raft log and between nodes.
 //!
-//! The format depends on the *feature level* that the command requires, which stands for the oldest
-//! release that can apply it. The first format has no header, and the second has a `Head`:
+//! The format depends on the [feature level](crate::Level) that the command requires, which stands
+//! for the oldest release that can apply it. The first format has no header, and the second has a
+//! `Head`:
 //!
 //! ```text
 //! level 0       `super::codec`, version 1: the command

@@ -15,7 +15,7 @@ use crate::record::RecordKind;
 use crate::record_map::Map;
 use crate::state::{Record, State};
 
-/// The address and settings of a current or former member.
+/// A *member record*: the address and settings of a current or former member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberRecord {
     /// ID of the node.
@@ -63,8 +63,8 @@ impl Batch<'_> {
     }
 
     /// Treats a former member as stopped because its `cluster.stale_reads` has passed, although it
-    /// has not confirmed that. It may still use the essential keys, which work without a quorum, so
-    /// each of them remembers the member's name.
+    /// has not confirmed that. It may still use the [essential keys](crate::EssentialMark), so each
+    /// of them remembers the member's name.
     pub(crate) fn expire_member(&mut self, node: u64) -> Result<Outcome, Rejection> {
         let record = self.state.member_record(node).ok_or(Rejection::NotFound)?;
         let may_still_serve = record.stale_reads.is_some();

@@ -1,8 +1,8 @@
-//! Applies migrations of all keys between the cluster and an external keystore. A single log entry
-//! switches all nodes to the other keystore. That switch is the *cut-over*.
+//! Applies migrations of all keys between the cluster and an external keystore. A single log entry,
+//! the [cut-over](crate::Migration), switches all nodes to the other keystore.
 //!
-//! A node changes a key in an external keystore only while it holds a *claim*, a replicated lock on
-//! the key's name. A migration starts and ends only when no claim is held, so no change to a key
+//! A node changes a key in an external keystore only while it holds a [claim](crate::ClaimRecord)
+//! on the key's name. A migration starts and ends only when no claim is held, so no change to a key
 //! spans the switch. While the migration waits for that, new claims are rejected.
 //!
 //! The steps are `Starting`, `Copying`, `Complete` and `CuttingOver`. Any of them can be followed
@@ -31,7 +31,7 @@ impl State {
     /// removed keys, which can be restored for a while. That needs the feature level, and enough
     /// space.
     pub fn can_keep_keys_after_migration(&self) -> bool {
-        // Each claim (lock on a key name) may still create a key before the migration ends.
+        // Each claim may still create a key before the migration ends.
         let counts = self.counts();
         self.level() >= KEPT_AFTER_MIGRATION_LEVEL
             && counts.deleted + counts.keys + counts.claims <= CLUSTER_REMOVED_MAX
@@ -72,7 +72,7 @@ impl Batch<'_> {
         }
     }
 
-    /// Checks that a migration is in progress, and that `holder` has the claim (lock) on `name`.
+    /// Checks that a migration is in progress, and that `holder` has the claim on `name`.
     fn check_may_copy(&self, name: &str, holder: RequestId) -> Result<(), Rejection> {
         if !matches!(self.state.key_location(), KeyLocation::Migrating(_)) {
             return Err(Rejection::OtherPlace);
@@ -84,8 +84,7 @@ impl Batch<'_> {
         }
     }
 
-    /// Returns whether new claims (locks on key names) are rejected because a migration is starting
-    /// or ending.
+    /// Returns whether new claims are rejected because a migration is starting or ending.
     pub(crate) fn is_paused(&self) -> bool {
         match self.state.key_location() {
             KeyLocation::Migrating(migration) => migration.step.is_draining(),
@@ -121,8 +120,8 @@ impl Batch<'_> {
 
     /// Checks that all keys can move to an external keystore.
     fn check_keys_can_leave(&self) -> Result<(), Rejection> {
-        // An *essential* key is one with which nodes may encrypt even without a quorum. They use
-        // their own copy for that, so the key must stay in the cluster.
+        // Nodes without a quorum encrypt with their own copy of an essential key, so the key must
+        // stay in the cluster.
         if !self.state.essential.is_empty() {
             return Err(Rejection::Essential);
         }
@@ -179,8 +178,8 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Advances a waiting migration once all claims (locks on key names) have been released. `now`
-    /// is recorded as the time of removal of the keys that leave the cluster.
+    /// Advances a waiting migration once all claims have been released. `now` is recorded as the
+    /// time of removal of the keys that leave the cluster.
     pub(crate) fn advance_migration_if_no_claims(&mut self, now: Timestamp) {
         let KeyLocation::Migrating(migration) = self.state.key_location() else {
             return;

@@ -3,9 +3,8 @@
 //!
 //! The matches have no wildcards, so a new operation doesn't compile until it is listed here.
 //!
-//! A node changes a key in an external keystore only while it holds a *claim*, a replicated lock on
-//! the key's name. The `Load…` operations restore a snapshot file into an empty cluster, and the
-//! `Merge…` operations add keys to a running cluster.
+//! The `Load…` operations restore a snapshot file into an empty cluster, and the `Merge…`
+//! operations add keys to a running cluster.
 
 use crate::PendingKeyChange;
 use crate::command::{Op, RequestId};

@@ -1,10 +1,5 @@
-//! Outcomes of proposals. A rejection is a normal outcome, because applying a command never fails.
-//!
-//! A *proposal* is one requested change. A *command* is a Raft log entry with a batch of proposals.
-//! A *level* is a feature level, which decides the formats that the nodes of the cluster may write.
-//!
-//! A *removed* key or version was deleted, but can still be restored. A removed key can also be
-//! *added* to another key of the same name, which then decrypts its ciphertexts.
+//! Outcomes of [proposals](crate::Proposal). A rejection is a normal outcome, because applying a
+//! command never fails.
 
 use serde::{Deserialize, Serialize};
 
@@ -67,11 +62,12 @@ pub enum Rejection {
     /// The cluster is not bootstrapped yet.
     #[error("cluster is not bootstrapped yet")]
     NotBootstrapped,
-    /// The epoch (sequence number) of the root key is not valid for this operation. Encrypt the
-    /// record again with the current root key.
+    /// The [epoch](keswick_crypto::at_rest::Epoch) of the root key is not valid for this operation.
+    /// Encrypt the record again with the current root key.
     #[error("the root key is not in use")]
     WrongEpoch,
-    /// The record or claim (lock) is no longer in the state that the proposal expects.
+    /// The record or [claim](crate::ClaimRecord) is no longer in the state that the proposal
+    /// expects.
     #[error("record was modified concurrently; retry")]
     Changed,
     /// Some record is still encrypted with an older root key.
@@ -108,7 +104,8 @@ pub enum Rejection {
     /// A migration is starting or ending. Retry shortly.
     #[error("key migration is starting or finishing; retry")]
     Paused,
-    /// The operation needs a higher feature level than the cluster has. Exists since level 1.
+    /// The operation needs a higher [feature level](crate::Level) than the cluster has. Exists
+    /// since level 1.
     #[error("the feature level of the cluster is too low for this change")]
     LevelTooLow,
     /// A key needs more than the one value that an external keystore holds per key, usually because
@@ -125,8 +122,8 @@ pub enum Rejection {
     /// The version is not removed, so it can't be restored or erased. Exists since level 2.
     #[error("the version is not removed")]
     NotRemoved,
-    /// The removed key can't be restored under another name, because other keys were added to it.
-    /// Exists since level 2.
+    /// The [removed key](crate::RemovedKeyRecord) can't be restored under another name, because
+    /// other keys were added to it. Exists since level 2.
     #[error(
         "the deleted key includes others, and can be restored under another name only from feature \
          level 3 on"
@@ -144,8 +141,8 @@ pub enum Rejection {
          keys 64 MiB"
     )]
     TooManyAttributes,
-    /// The key is *essential*: nodes may encrypt with it even without a quorum. It therefore can't
-    /// be removed or migrated, lose a version, or change its HMAC key. Exists since level 4.
+    /// The key is [essential](crate::EssentialMark). It therefore can't be removed or migrated,
+    /// lose a version, or change its HMAC key. Exists since level 4.
     #[error(
         "an essential key keeps its versions and its HMACs, and cannot be removed or migrated; \
          first run 'kes cluster essential-key rm NAME'"

@@ -42,7 +42,7 @@ impl TrackedKinds for Policies {
 }
 
 /// Record kinds that affect how a key can be used: versions, settings and removed keys. Also
-/// includes the release of a claim (lock on a key name), which follows each change of a key in an
+/// includes the release of a [claim](crate::ClaimRecord), which follows each change of a key in an
 /// external keystore.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Versions;

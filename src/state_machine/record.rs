@@ -34,8 +34,9 @@ pub(crate) struct StoredTimestamp {
     nanos: u32,
 }
 
-/// A claim: an exclusive lock on a key name in the external keystore. Only its holder may change
-/// that key. Another node can take the claim over and release it.
+/// A *claim*: an exclusive lock on a key name in the external keystore. Only its *holder*, the
+/// request that has acquired it, may change that key. Another node can take the claim over and
+/// release it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClaimRecord {
     /// ID of the request that first acquired this lock.

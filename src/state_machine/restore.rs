@@ -1,7 +1,7 @@
 //! Begins and ends the restore of a snapshot file into an empty cluster.
 //!
-//! Both steps increment the *delete epoch*, a counter that makes the nodes reload their cached
-//! keys, because a key name may refer to another key afterwards.
+//! Both steps increment the [delete epoch](crate::State::delete_epoch), which makes the nodes
+//! reload their cached keys, because a key name may refer to another key afterwards.
 
 use keswick_crypto::at_rest::ClusterId;
 

@@ -1,9 +1,10 @@
 //! Rotates the root key, and checks that records are encrypted with a root key that is in use.
 //!
-//! A root key encrypts (*seals*) the key material in the records, and is identified by its *epoch*,
-//! a sequence number. A rotation has three steps: it adds a root key with the next epoch, *reseals*
-//! each record with that key, and then retires the older root keys. The state machine never has a
-//! root key itself, so the proposer supplies the new ciphertexts.
+//! A root key seals the key material in the records, and is identified by its
+//! [epoch](keswick_crypto::at_rest::Epoch). A rotation has three steps: it adds a root key with the
+//! next epoch, *reseals* each record (encrypts it again with that key), and then retires the older
+//! root keys. The state machine never has a root key itself, so the proposer supplies the new
+//! ciphertexts.
 
 use keswick_crypto::at_rest::{Epoch, FIRST_EPOCH};
 

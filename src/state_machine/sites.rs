@@ -1,9 +1,8 @@
 //! The sites of the members, and the state of a move of the voters from one site to another.
 //!
-//! A site is a group of members in one location. If the site with the voters is lost, the learners
-//! of another site *take over*: they exclude the lost members and become the voters. They may lack
-//! the newest keys, so the operator then *merges* the keys of the lost site into the cluster, and
-//! ends the takeover. Until then, operations that could conflict with those keys are rejected.
+//! After a [takeover](Sites), the remaining members may lack the newest keys, so the operator
+//! [merges](crate::MergedKey) the keys of the lost site into the cluster, and ends the takeover.
+//! Until then, operations that could conflict with those keys are rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +28,11 @@ static NO_SITES: Sites = Sites {
 };
 
 /// What a cluster knows about its sites. Nodes are identified by their IDs.
+///
+/// A *site* is a group of members in one location, such as a data center, which have the same
+/// `cluster.site`. If the site with the voters is lost, the learners of another site can continue
+/// the cluster in a *takeover*: they exclude the lost members and become the voters. The takeover
+/// lasts until the operator ends it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sites {
     /// The setting `cluster.site` of each member that has one.

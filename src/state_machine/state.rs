@@ -1,10 +1,7 @@
 //! The replicated state. Its maps share structure between clones, so cloning is cheap and a reader
 //! can keep an unchanging copy while commands are applied.
 //!
-//! Some terms recur. A *removed* key was deleted but can still be restored, unlike a *current* key,
-//! which is in use. A key's ID is the ID of the request that created it. A KV secret is stored like
-//! a key. A *feature level* decides which formats the nodes may write, so that older releases in
-//! the cluster can still read them.
+//! A KV secret is stored like a key.
 
 mod encoding;
 mod record_types;
@@ -58,7 +55,7 @@ pub struct State {
     pub(crate) settings: Map<KeySettings>,
     /// When each key version was last used.
     pub(crate) uses: Map<LastUse>,
-    /// Removed keys, which can still be restored.
+    /// [Removed keys](crate::RemovedKeyRecord), which can still be restored.
     pub(crate) deleted: Map<RemovedKeyRecord>,
     pub(crate) removed_versions: Map<RemovedVersion>,
     pub(crate) attributes: Map<KeyAttributes>,
@@ -99,7 +96,7 @@ pub struct RecordCounts {
     pub identities: usize,
     /// Number of keys and KV secrets.
     pub keys: usize,
-    /// Number of claims (locks on key names in an external keystore).
+    /// Number of [claims](crate::ClaimRecord).
     pub claims: usize,
     /// Number of key version records. A key's first version only has such a record if it is
     /// disabled, removed or erased.
@@ -125,8 +122,8 @@ impl State {
         self.header.roots.last()
     }
 
-    /// Returns a counter that increases with every key deletion and every restore. While the
-    /// counter is unchanged, every key name still refers to the same key.
+    /// Returns the *delete epoch*: a counter that increases with every key deletion and every
+    /// restore. While the counter is unchanged, every key name still refers to the same key.
     pub fn delete_epoch(&self) -> u64 {
         self.header.delete_epoch
     }
@@ -147,7 +144,7 @@ impl State {
         self.header.place != KeyLocation::InCluster
     }
 
-    /// Returns the feature level of the cluster.
+    /// Returns the [feature level](crate::Level) of the cluster.
     pub fn level(&self) -> Level {
         self.header.level
     }
@@ -276,12 +273,12 @@ impl State {
             .map(|(_, identity)| identity.as_str())
     }
 
-    /// Returns the claim (lock) on the key `name` in the external keystore, if there is one.
+    /// Returns the claim on the key `name` in the external keystore, if there is one.
     pub fn claim_record(&self, name: &str) -> Option<&ClaimRecord> {
         self.claims.get(name)
     }
 
-    /// Iterates over all claims (locks on key names) in bytewise order of the names.
+    /// Iterates over all claims in bytewise order of the names.
     pub fn claims(&self) -> impl Iterator<Item = (&str, &ClaimRecord)> {
         iter_by_name(&self.claims)
     }

@@ -204,8 +204,7 @@ pub(crate) fn bootstrap_proposal_with(keys_elsewhere: bool) -> Proposal {
     proposal(u128::MAX, bootstrap)
 }
 
-/// Inserts a claim (lock on a key name) directly into `state`, even if the cluster has no external
-/// keystore.
+/// Inserts a claim directly into `state`, even if the cluster has no external keystore.
 pub(crate) fn put_claim(state: &mut State, name: &str, claim: &ClaimRecord) {
     let id = RecordId::new(RecordKind::ClaimRecord, name);
     let value = codec::encode(claim).expect("an encoding");
@@ -242,7 +241,7 @@ pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
 }
 
 /// Rewrites the random ID in `op`, so that it refers to the latest matching proposal in `earlier`:
-/// the start of a migration, the creation of the key, or the claim (lock) on the key name.
+/// the start of a migration, the creation of the key, or the claim on the key name.
 fn link_to_earlier(op: &mut Op, earlier: &[Proposal]) {
     match op {
         Op::CompleteMigration { id } | Op::EndMigration { id, .. } => {

@@ -5,8 +5,7 @@
 //! restricts.
 //!
 //! What is left out is called *withdrawn*. A node without a quorum may decrypt with the remaining
-//! keys. It encrypts only with *essential* keys. A key is essential from when an operator marks it
-//! as such until the operator ends that mark.
+//! keys. It encrypts only with [essential keys](crate::EssentialMark).
 
 use std::collections::BTreeSet;
 

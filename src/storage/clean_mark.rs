@@ -1,9 +1,8 @@
 //! Tracks when this node's disk was last cleaned.
 //!
-//! The database keeps deleted and overwritten bytes in its file. Those *old records* may be purged
-//! (permanently deleted) keys, or records encrypted with a root key that a rotation has replaced.
-//! *Cleaning* erases them by rewriting the database, and stores a *mark* that says which root key
-//! and how many purges the cleanup has covered.
+//! The database keeps deleted and overwritten bytes in its file. *Cleaning* erases the
+//! [old records](OldRecordLocation) among them by rewriting the database, and stores a cleanup mark
+//! that says which root key and how many purges the cleanup has covered.
 //!
 //! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned.
 //! `storage::renewal` writes the mark into the new database, so that both take effect
@@ -23,8 +22,8 @@ use crate::log::table::{encode, get, put};
 
 const CLEAN_MARK_KEY: &[u8] = b"clean";
 
-/// Identifies the root key that was current at the last disk cleanup. The default value matches no
-/// root key.
+/// The *cleanup mark*, which identifies the root key that was current at the last disk cleanup. The
+/// default value matches no root key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LastCleanupRecord {
     /// Sequence number of the root key, starting at 1.
@@ -39,8 +38,8 @@ pub(crate) struct LastCleanupRecord {
     pub(crate) left: Vec<String>,
 }
 
-/// Where a node's disk may still have purged keys, or records that are encrypted with an older root
-/// key.
+/// Where a node's disk may still have *old records*: purged keys, or records that are encrypted
+/// with an older root key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OldRecordLocation {
     /// The disk has no such records.

@@ -18,8 +18,8 @@
 //! a directory that has lost the votes or entries that the node acknowledged. A directory with data
 //! but no node ID, or the other way round, is therefore rejected.
 //!
-//! The directory has a *feature level*, which `VERSION` records. A release that adds data formats
-//! has a higher level, and a release refuses a directory whose level it doesn't support.
+//! The directory has a [feature level](keswick_state_machine::Level), which `VERSION` records. A
+//! release refuses a directory whose level it doesn't support.
 
 pub(crate) mod departure;
 pub(crate) mod mirror_files;

@@ -57,7 +57,7 @@ pub enum DbError {
         /// Error from the codec.
         source: Arc<CodecError>,
     },
-    /// The image (the serialized state) in a Raft snapshot can't be read or written.
+    /// The image in a Raft snapshot can't be read or written.
     #[error("snapshot: {0}")]
     Image(Arc<ImageError>),
     /// The cluster has committed a change that only a newer program can apply.

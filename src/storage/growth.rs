@@ -1,6 +1,6 @@
 //! Estimates how the files of the database grow.
 //!
-//! The database stores the state in a *table*. A *large change*, such as the removal of a key with
+//! The database stores the state in a table. A *large change*, such as the removal of a key with
 //! many versions, doesn't fit into one atomic write. It is stored by writing the whole state to a
 //! new table. The database's files don't shrink when the former table is dropped.
 

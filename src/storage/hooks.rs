@@ -45,17 +45,17 @@ pub enum Step {
     SnapshotRenamed,
     /// The snapshot's final name is durable.
     SnapshotStored,
-    /// The state of a received snapshot is written to a new table (a sled *tree*).
+    /// The state of a received snapshot is written to a new table (a sled tree).
     InstallTreeWritten,
     /// The new state table is durable.
     InstallTreeSynced,
-    /// The switch (*flip*) to the new state table is written.
+    /// The switch (flip) to the new state table is written.
     InstallFlipped,
     /// The switch to the new state table is durable.
     InstallFlipSynced,
     /// The old state table is removed.
     InstallOldDropped,
-    /// A *renewal*, which rewrites the database, has copied the state into a new database.
+    /// A [renewal](crate::renewal::Renewal) has copied the state into a new database.
     RenewalStateCopied,
     /// The new database is complete and closed.
     RenewalCopyClosed,

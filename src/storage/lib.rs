@@ -10,8 +10,8 @@
 //! [`StorageHandle`] for the rest of the server.
 //!
 //! The log, the vote and the state are in a database. Two kinds of files outside the database let a
-//! start detect and repair lost data: the *witness file* has the vote and the ID of the last log
-//! entry, and the *log mirror* is a second copy of the log.
+//! start detect and repair lost data: the [witness file](crate::log::witness) and the
+//! [log mirror](crate::log::mirror).
 //!
 //! Start with `disk.rs`, which decides when a write is acknowledged. A module uses only modules
 //! that follow it in this table:

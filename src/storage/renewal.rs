@@ -1,6 +1,6 @@
-//! Renewal: replaces the database of a running node with a new one that has the same content. sled
-//! writes changes to a new place in its file and keeps the old bytes until it needs the space, so
-//! only a new file is free of old data. The old file also never shrinks.
+//! Runs a [`Renewal`], whose new database has the same content as the old one. sled writes changes
+//! to a new place in its file and keeps the old bytes until it needs the space, so only a new file
+//! is free of old data. The old file also never shrinks.
 //!
 //! 1. [`StorageHandle::begin_renewal`] writes the state from memory into a new database in
 //!    `<dir>/recovery`, while the node keeps working. Concurrent changes are recorded and copied
@@ -14,13 +14,9 @@
 //! which has every acknowledged write. The next start removes the other database after reading the
 //! current one.
 //!
-//! Terms:
-//!
-//! - *Old records* are permanently deleted keys, and records encrypted with a replaced root key.
-//! - The *cleanup mark* (`storage::clean_mark`) records that a renewal has erased them.
-//! - The *generation* is the number of the table that holds the state.
-//! - The *state thread* is the only thread that writes that table.
-//! - The *log mirror* is a second copy of the log, in plain files in the database's directory.
+//! The [cleanup mark](crate::clean_mark::LastCleanupRecord) records that a renewal has erased the
+//! [old records](crate::OldRecordLocation). The [log mirror](crate::log::mirror) is in the
+//! database's directory.
 //!
 //! Calls of `reached(Step::…)` let tests stop between two steps. They do nothing in a server.
 
@@ -80,8 +76,8 @@ pub enum RenewalError {
     Db(#[from] DbError),
 }
 
-/// A database renewal (rewrite) in progress. The new database has the applied state, but still
-/// lacks the log and the latest changes.
+/// A *renewal* in progress, which replaces the database of a running node with a rewritten one. The
+/// new database has the applied state, but still lacks the log and the latest changes.
 pub struct Renewal {
     storage: StorageHandle,
     /// Root key that encrypts all records in the copied state.
@@ -385,7 +381,6 @@ impl Renewal {
         // Skip purged entries, which may not have been deleted yet.
         for stored in entries_after(tables, purged)? {
             let (key, value) = stored?;
-            // An epoch is the sequence number of a root key.
             let has_replaced_root_key = oldest_epoch(&parse_entry(&key, &value)?)
                 .is_some_and(|epoch| epoch < self.root.epoch);
             log_bytes += value.len();

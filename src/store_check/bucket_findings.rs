@@ -2,7 +2,7 @@
 //! of the store was read.
 //!
 //! A bucket's *encryption rule* makes the store encrypt new objects even if the client doesn't ask
-//! for it. A [`Gap`] is the reason why something could not be checked.
+//! for it.
 
 use keswick_base::os::system;
 use keswick_diagnosis::Finding;

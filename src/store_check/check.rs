@@ -200,7 +200,7 @@ async fn follow_up_on_problems(
     keys::add_refused_versions(client, cluster_keys).await;
 }
 
-/// Turns `settings.kms` into a gap if it says that the store is another product, but later
+/// Turns `settings.kms` into a `Gap` if it says that the store is another product, but later
 /// responses have shown that it is MinIO. The request for the status has then missed MinIO's API,
 /// for example because a proxy has sent it to the web console.
 fn correct_mistaken_product(settings: &mut StoreSettings, store: &InspectedStore) {

@@ -5,8 +5,7 @@
 //! `key_findings` and `bucket_findings` evaluate the rest. None of them performs I/O.
 //!
 //! The *key server* is the server from which MinIO gets its keys, which should be this cluster.
-//! Instead of one, MinIO may have a single *static* key in its environment. A [`Gap`] is the reason
-//! why something could not be checked.
+//! Instead of one, MinIO may have a single *static key* in its environment.
 
 use keswick_diagnosis::Severity::Critical;
 use keswick_diagnosis::{Finding, Severity};

@@ -1,15 +1,14 @@
 //! Finds disabled and removed keys that may once have been MinIO's default key.
 //!
-//! MinIO encrypts its users and settings with its default key, and reads them only at its start. If
-//! the former default key is unusable, nothing else shows the fault until the next restart.
+//! MinIO reads what its [default key](keswick_deployment::access::default_keys::DefaultKeys)
+//! encrypts only at its start. If the former default key is unusable, nothing else shows the fault
+//! until the next restart.
 //!
 //! No server records former default keys, so they can only be guessed from two signs:
 //!
 //! * The key's name looks like that of a default key.
 //! * The key is protected against removal. When `kes access grant` replaces a default key, it
 //!   protects the old one.
-//!
-//! In this file, *the store* is the examined object store, MinIO.
 
 use std::time::Duration;
 

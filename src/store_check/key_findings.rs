@@ -1,9 +1,8 @@
 //! Checks a store's default key and the keys of its buckets: that the store can use them, and that
 //! the cluster has them.
 //!
-//! The *store* is an object store such as MinIO. The *purpose* of a key is its description in
-//! messages, such as "the default key". An outcome is *blocked* if the check could not be made, for
-//! a cause that another check reports.
+//! The *purpose* of a key is its description in messages, such as "the default key". An outcome is
+//! *blocked* if the check could not be made, for a cause that another check reports.
 
 use keswick_client::ClientError;
 use keswick_diagnosis::Finding;
@@ -108,8 +107,7 @@ fn missing_key_failure(
     purpose: &str,
     cluster_key: &ClusterKey,
 ) -> Outcome {
-    // If MinIO can use the key anyway, it has another source: a *static* key in its own
-    // environment, or another key server.
+    // If MinIO can use the key anyway, it has another source: a static key, or another key server.
     let is_static = report
         .settings
         .key_server()

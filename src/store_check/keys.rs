@@ -1,7 +1,4 @@
 //! Looks up the keys of an object store in the cluster, and chooses the command that repairs one.
-//!
-//! A *removed* key can be restored until it is *purged*. In the meantime, a new key may take its
-//! name, and is then the *current* key of that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Reads an alias from the settings of MinIO's client `mc`, in the same order as that program.
 //!
-//! An *alias* is the name under which `mc` keeps the URL and the credentials of an object store. It
-//! is looked up in the variable `MC_HOST_<alias>`, then in the file that `MC_CONFIG_ENV_FILE`
+//! An *mc alias* is the name under which `mc` keeps the URL and the credentials of an object store.
+//! It is looked up in the variable `MC_HOST_<alias>`, then in the file that `MC_CONFIG_ENV_FILE`
 //! names, and then in the `config.json` of each configuration directory.
 
 use std::collections::BTreeMap;

@@ -2,11 +2,9 @@
 //! outage to end.
 //!
 //! The error for an object doesn't show the difference. For example, MinIO reports the same error
-//! for a disabled key as for a stopped *sidecar*, the local proxy through which it reaches the
-//! cluster. So after a failure, [`Outages`] sends *probes*: requests that have worked before. If
-//! they fail too, there is an outage.
-//!
-//! A [`Gap`] is the reason why something could not be checked.
+//! for a disabled key as for a stopped sidecar (`keswick_keystore::kes::KesStore`). So after a
+//! failure, [`Outages`] sends *outage probes*: requests that have worked before. If they fail too,
+//! there is an outage.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

@@ -17,7 +17,8 @@ use crate::target::Scope;
 pub(crate) enum Coverage {
     /// A few objects of each bucket were read.
     Sample,
-    /// The scan of all objects has run to its end. A bucket may still have a gap.
+    /// The scan of all objects has run to its end. A bucket may still have been checked only in
+    /// part.
     All,
     /// The user has stopped the command.
     Interrupted,

@@ -5,8 +5,7 @@
 //! repeated. A failure is *real* if the probes show no outage and the store has not merely turned
 //! the request away. Only the second real failure of a request is recorded.
 //!
-//! A [`Gap`] is the reason why something could not be checked. It ends the work on one bucket,
-//! whereas a [`Stop`] ends the whole scan.
+//! A [`Gap`] ends the work on one bucket, whereas a [`Stop`] ends the whole scan.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashSet, VecDeque};

@@ -1,8 +1,5 @@
-//! Reads the settings of an object store: its key server, the rules of its buckets, its keys and
-//! its log.
-//!
-//! The *rule* of a bucket says how the store encrypts uploads that don't ask for encryption, and
-//! may name a key. A [`Gap`] is the reason why something could not be checked.
+//! Reads the settings of an object store: its key server, the encryption rules of its buckets, its
+//! keys and its log.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Finds the address and the credentials of the store that `--store` names.
 //!
-//! The store is an object store such as MinIO. `--store` takes a URL, or an *alias*: the name under
-//! which MinIO's client `mc` keeps an address and credentials.
+//! The store is an object store such as MinIO. `--store` takes a URL, or an alias of MinIO's client
+//! `mc`.
 
 use keswick_base::secret::SecretString;
 use keswick_http_client::Roots;

@@ -2,9 +2,9 @@
 //!
 //! Among the things that a snapshot lacks, and that are therefore lost in a restore, are:
 //!
-//! * The *named admins*, which were added through the API and not in the configuration file.
-//! * The marks of the *essential keys*, with which nodes may encrypt even without a quorum. The
-//!   keys themselves are in the snapshot.
+//! * The named admins (`keswick_state_machine::AdminRecord`).
+//! * The essential marks (`keswick_state_machine::EssentialMark`). The keys themselves are in the
+//!   snapshot.
 //!
 //! `kes backup` records their names ([`UnsavedNames`]), so that an operator can add them again. It
 //! also records the IDs of the nodes. If a list of names becomes empty, those IDs show whether a

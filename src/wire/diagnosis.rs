@@ -6,13 +6,8 @@
 //! The server that receives the request queries the other members of its cluster, and returns all
 //! reports as one [`Survey`].
 //!
-//! Terms:
-//!
-//! * An *essential key* is one with which nodes may encrypt even without a quorum.
-//! * A *site* is a group of members, such as those in one data center. In a *takeover*, one site
-//!   continues without another. When the excluded members rejoin, they keep their *former data*, so
-//!   that keys which only they had can be merged. Only a node with a site can have such data.
-//! * The expiry of a certificate is *announced* if it gets an early notice.
+//! Members that rejoin after a takeover (`keswick_state_machine::Sites`) keep their [`FormerData`],
+//! so that keys which only they had can be merged. Only a node with a site can have such data.
 
 mod former_data;
 mod resources;

@@ -1,9 +1,6 @@
 //! Request and response bodies of the routes that describe, list and manage keys.
-//!
-//! If the name of a removed key has been reused, the removed key can be *added* to the current key
-//! of that name. It is then *part of* the current key, which decrypts its ciphertexts too.
-//!
-//! An *edge server* uses another KES server, its *central server*, as its keystore.
+//! `keswick_state_machine::RemovedStage` explains added keys and their parts, and
+//! `keswick_keystore::kes::KesStore` explains edge servers and central servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

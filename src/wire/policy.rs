@@ -4,9 +4,9 @@
 //! pattern. The listing also maps each matching policy name to the login roles that use the name,
 //! even if no such policy exists.
 //!
-//! *KV secrets* are the values that clients store through Vault's key-value API. Rules for them are
-//! *inactive* if the policy was stored before the cluster supported that API. An admin activates
-//! the rules by writing the policy again.
+//! Rules for KV secrets are *inactive* if the policy was stored before the cluster supported the KV
+//! API. They are listed, but grant nothing. An admin activates the rules by writing the policy
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

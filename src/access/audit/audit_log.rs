@@ -6,8 +6,6 @@
 //! request that gets no record is counted, and the writer thread reports these counts in a `lost`
 //! line of the audit log.
 //!
-//! An unknown client is one that has no policy and is not an admin.
-//!
 //! Hot path: `AuditLog::check` reads three atomics, and records go into a per-thread buffer
 //! (`intake`). Most responses don't wait until their record is written: see
 //! [`AuditLog::submit_success`] and [`AuditLog::submit_change`] for those that do.

@@ -8,7 +8,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_telemetry::slog::{Record, Severity};
 
-/// Audit event for a successful change, such as creating a key.
+/// An *audit event*, which announces a successful change, such as creating a key.
 #[derive(Clone, Debug)]
 pub struct AuditEvent {
     /// When the request completed.

@@ -1,9 +1,10 @@
 //! The handle that the API uses to submit audit events. If the bounded queue is full, requests are
 //! rejected so that no event is dropped.
 //!
-//! An *event* announces a successful change. The audit actor takes it from the queue, and sends it
-//! to the console and to the subscribers. A *record* is the line about one request in the
-//! [`AuditLog`], which is an optional file. Records don't pass through the queue.
+//! The audit actor takes each [audit event](crate::audit::AuditEvent) from the queue, and sends it
+//! to the console and to the subscribers of `/v1/log/audit`. An *audit record* is the line about
+//! one request in the [`AuditLog`], which is an optional file. Records don't pass through the
+//! queue.
 
 use std::sync::Arc;
 

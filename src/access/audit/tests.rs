@@ -1,8 +1,8 @@
 //! Tests of the audit log: written logs pass verification, and tampering is detected and
 //! classified.
 //!
-//! A `seal` line has a signature that covers all lines before it. The *head file* names the last
-//! line of the log. Sequence numbers (`seq`) start at 0, and line numbers at 1.
+//! A `seal` line has a signature that covers all lines before it. Sequence numbers (`seq`) start at
+//! 0, and line numbers at 1.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};

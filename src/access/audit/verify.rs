@@ -3,8 +3,8 @@
 //!
 //! Each line has a sequence number and the hash of the previous line, and all lines except requests
 //! are signed. This module follows that hash chain through the files, and checks the signatures.
-//! `diagnosis` classifies a break in the chain. `truncation` compares the end of the chain with
-//! the head file, a signed file that names the last line.
+//! `diagnosis` classifies a break in the chain. `truncation` compares the end of the chain with the
+//! [head file](crate::audit::file::head).
 //!
 //! Files are streamed, including compressed ones.
 

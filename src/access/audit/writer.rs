@@ -2,9 +2,9 @@
 //! previous batch was written.
 //!
 //! Between batches, the thread appends a signed `seal` line, which covers all lines before it
-//! through the hash chain. It then updates the *head file*, which names the last line of the log. A
-//! `lost` line reports the requests that got no record. The thread also preallocates disk space, so
-//! that most responses don't have to wait for their records.
+//! through the hash chain. It then updates the head file. A `lost` line reports the requests that
+//! got no record. The thread also preallocates disk space, so that most responses don't have to
+//! wait for their records.
 //!
 //! A batch that can't be written stays in memory and is retried. As long as the buffers have space,
 //! no record is lost when the disk recovers.

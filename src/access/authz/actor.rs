@@ -2,7 +2,8 @@
 //! publishes them as one set.
 //!
 //! If both sources have an entry for the same policy name or identity, the configuration takes
-//! precedence. The cluster's entry is then called *shadowed*, and the actor logs a warning.
+//! precedence. The actor then logs a warning about the cluster's
+//! [shadowed](crate::authz::shadowed::ShadowedEntries) entry.
 
 use actix::{Actor, Addr, Context, Handler};
 use keswick_base::identity::Identity;

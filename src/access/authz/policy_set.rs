@@ -2,13 +2,10 @@
 //! cluster. The configuration takes precedence. A set is immutable: each change creates a new set
 //! that shares the unchanged parts.
 //!
-//! The cluster's entries are called *replicated*. The *configured admin* is the identity in the
-//! configuration that may do everything. A *named admin* is a further admin, which the cluster
-//! stores under a name.
+//! The cluster's entries are called *replicated*.
 //!
-//! A client that has logged in has the identity `login:MOUNT:ROLE:SUBJECT`, in which the mount is
-//! the name of a configured login method. It gets the policy that the configuration names for that
-//! *login role*.
+//! A client that has logged in has the identity `login:MOUNT:ROLE:SUBJECT`. It gets the policy that
+//! the configuration names for that login role (`keswick_login::Role`).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
@@ -81,6 +78,8 @@ pub struct AssignedPolicy<'a> {
 }
 
 /// The admin, the policies and their assignments. Cheap to clone.
+///
+/// The *configured admin* is the identity in the setting `admin.identity`, which may do everything.
 #[derive(Clone, Debug)]
 pub struct PolicySet {
     configured: Arc<ConfiguredPolicies>,

@@ -14,9 +14,9 @@ use super::policy_set::{Origin, PolicyDefinition};
 pub struct ReplicatedPolicies {
     policies: HashTrieMapSync<Arc<str>, PolicyDefinition>,
     assignments: HashTrieMapSync<Identity, Assignment>,
-    /// The named admins: identities that may do everything, in addition to the admin in the
-    /// configuration. Each is stored as the assignment of a placeholder policy `(admin:NAME)`,
-    /// which has no entry in `policies`.
+    /// The named admins (`keswick_state_machine::AdminRecord`), which may do everything. Each is
+    /// stored as the assignment of a placeholder policy `(admin:NAME)`, which has no entry in
+    /// `policies`.
     pub(super) admins: HashTrieMapSync<Identity, Assignment>,
 }
 

@@ -1,9 +1,8 @@
 //! Tracks the cluster's policies and assignments that the configuration overrides, and warns about
 //! them.
 //!
-//! The configuration file overrides, or *shadows*, a cluster policy if it defines a policy with the
-//! same name. It overrides an assignment if it lists the identity itself, or overrides the assigned
-//! policy.
+//! The configuration file overrides a cluster policy if it defines a policy with the same name. It
+//! overrides an assignment if it lists the identity itself, or overrides the assigned policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +16,8 @@ use super::replicated::ReplicatedChange;
 /// Maximum number of clients that one warning names.
 const NAMED_CLIENTS_MAX: usize = 3;
 
-/// Cluster policies and identity assignments that the configuration file overrides.
+/// The *shadowed* entries: cluster policies and identity assignments that the configuration file
+/// overrides.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct ShadowedEntries {
     policies: BTreeSet<Arc<str>>,

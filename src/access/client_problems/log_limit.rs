@@ -1,6 +1,6 @@
 //! Limits the log lines about the *problems* of clients, such as denied requests.
 //!
-//! A client has *rights* if it is an admin or has a policy. Such a client has its own *budget* of
+//! A client *has rights* if it is an admin or has a policy. Such a client has its own *budget* of
 //! lines per period. Clients without rights share the budgets of their address.
 //!
 //! A client without rights can use a new identity for each request, and so use up the budget of its

@@ -1,8 +1,8 @@
 //! Logs why a client's request has failed, and records the problem for `kes diagnose`.
 //!
-//! Problems of one client with the same *topic* count as repetitions, and cause only one warning an
-//! hour. A client *has rights* if it is an admin or has a policy. All other clients share the log
-//! limits of their address.
+//! Problems of one client with the same topic (`client_problems::log_limit`) count as repetitions,
+//! and cause only one warning an hour. Clients without rights share the log limits of their
+//! address.
 
 use std::fmt;
 

@@ -164,7 +164,8 @@ impl AwsOperation {
         let id = match self {
             Self::ListKeys | Self::ListAliases => {
                 // A listing of aliases has the stored aliases first, and then the keys. While the
-                // marker is still a stored alias, the keys are therefore listed from the beginning.
+                // page marker is still a stored alias, the keys are therefore listed from the
+                // beginning.
                 let first_key = request
                     .marker
                     .filter(|marker| !marker.starts_with(ALIAS_PREFIX));

@@ -123,7 +123,7 @@ pub(super) async fn describe(
     }))
 }
 
-/// Handles `ListKeyRotations`. Each version after the first is a rotation, and the marker is a
+/// Handles `ListKeyRotations`. Each version after the first is a rotation, and the page marker is a
 /// version number.
 fn list_rotations(
     key: &KeyDescription,
@@ -188,7 +188,7 @@ fn list_rotations(
     ))
 }
 
-/// Handles `ListAliases` for one key, in the order and with the markers of [`list_aliases`].
+/// Handles `ListAliases` for one key, in the order and with the page markers of [`list_aliases`].
 async fn list_aliases_of_key(
     api: &Api,
     key: &KeyDescription,
@@ -295,7 +295,7 @@ fn page_size(body: &AwsRequest) -> usize {
 
 /// Returns at most `limit` key names, and the name that follows them, if any.
 ///
-/// The listing begins at the request's marker, which [`AwsOperation::target`] has put into the
+/// The listing begins at the request's page marker, which [`AwsOperation::target`] has put into the
 /// pattern that `permission` was granted for.
 async fn key_names(
     api: &Api,

@@ -107,7 +107,7 @@ fn final_exception_type(error: &ApiError) -> Option<&'static str> {
         ApiError::Key(
             KeyError::WrongPurpose(_) | KeyError::Signature(SignatureError::UnfitAlgorithm),
         ) => "InvalidKeyUsageException",
-        // The pattern of a listing is made of its marker.
+        // The pattern of a listing is made of its page marker.
         ApiError::Key(KeyError::InvalidPattern(_)) => "InvalidMarkerException",
         ApiError::AliasExists(_) => "AlreadyExistsException",
         ApiError::AliasNotFound(_) => "NotFoundException",

@@ -84,8 +84,8 @@ pub(crate) async fn change(
 /// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old
 /// secret that has expired gets the current secret.
 ///
-/// The request comes from an admin, or from an edge server (a server that uses this one as its
-/// keystore), which needs the secret to verify the signature of `client`.
+/// The request comes from an admin, or from an [edge server](keswick_keystore::kes::KesStore),
+/// which needs the secret to verify the signature of `client`.
 pub(crate) async fn hmac_input(
     api: &Api,
     request: &RoutedRequest<'_>,

@@ -75,7 +75,7 @@ pub(crate) async fn rotate_root_key(
     })))
 }
 
-/// Raises the cluster's feature level, which enables features that older releases don't support.
+/// Raises the cluster's [feature level](keswick_state_machine::Level).
 pub(crate) async fn raise_level(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let work = async move { Ok(cluster.raise_level().await?) };
@@ -197,8 +197,8 @@ pub(crate) async fn transfer_leadership(
     .await
 }
 
-/// Ends a takeover, in which one site has continued without the members of a lost site. The
-/// operator thereby declares that no more keys of the lost site will be merged.
+/// Ends a [takeover](keswick_state_machine::Sites). The operator thereby declares that no more keys
+/// of the lost site will be merged.
 pub(crate) async fn end_takeover(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -223,7 +223,7 @@ pub(crate) async fn erase(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     run_recorded(api, request, change).await
 }
 
-/// Marks a key as essential, which lets nodes encrypt with it even without a quorum.
+/// Marks a key as [essential](keswick_state_machine::EssentialMark).
 pub(crate) async fn add_essential_key(
     api: &Api,
     request: &RoutedRequest<'_>,
@@ -343,7 +343,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
     let view = &overview.view;
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
 
-    // A key whose mark as essential was withdrawn is "ending" until all members have confirmed it.
+    // A key whose essential mark was ended is "ending" until all members have confirmed it.
     let mut essential_keys = Vec::new();
     let mut ending_essential_keys = Vec::new();
     for (name, is_withdrawn) in &overview.essential_keys {

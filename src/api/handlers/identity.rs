@@ -1,7 +1,8 @@
 //! Handlers of `/v1/identity/`, and of the route that adds an admin.
 //!
-//! There are two kinds of admin. The *configured admin* is in the configuration file, and has no
-//! policy. A *named admin* was added through the API, and is stored as the assignment of a special
+//! There are two kinds of admin. The
+//! [configured admin](keswick_access::authz::policy_set::PolicySet) has no policy. A
+//! [named admin](keswick_state_machine::AdminRecord) is stored as the assignment of a special
 //! policy.
 
 use std::sync::Arc;

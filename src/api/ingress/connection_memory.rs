@@ -1,11 +1,12 @@
 //! Estimates the memory that a connection holds outside its request handlers: buffers, incomplete
 //! heads and unsent responses.
 //!
-//! The HTTP libraries allocate this memory without a reservation. The module `eviction` therefore
-//! adds up the estimates, and closes connections if the sum is too high.
+//! The HTTP libraries allocate this memory without a
+//! [reservation](crate::ingress::memory::Reservation). The module `eviction` therefore adds up the
+//! estimates, and closes connections if the sum is too high.
 //!
-//! A *head* is the request line with the headers. A *reservation* is a request's share of the
-//! budget in the module `memory`. A *known client* appears in a policy or in the configuration.
+//! A *head* is the request line with the headers. A *known client* appears in a policy or in the
+//! configuration.
 //!
 //! Hot path: a small request only changes counters of its own connection.
 

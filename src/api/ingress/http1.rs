@@ -1,6 +1,4 @@
 //! Serves HTTP/1.1 with actix-web.
-//!
-//! An *unknown client* is one whose identity appears in neither a policy nor the configuration.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

@@ -3,8 +3,9 @@
 //! The HTTP/2 support of actix-web is built on h2 0.3, which has a known vulnerability
 //! (RUSTSEC-2026-0258), and it neither limits streams nor sends GOAWAY. See the ADR on HTTP/2.
 //!
-//! When the task of a request first runs, it takes a *reservation* from the server's memory budget.
-//! If the budget is used up, the request has no reservation, and normally gets an overload error.
+//! When the task of a request first runs, it takes a
+//! [reservation](crate::ingress::memory::Reservation) from the server's memory budget. If the
+//! budget is used up, the request has no reservation, and normally gets an overload error.
 
 use std::cell::Cell;
 use std::future::poll_fn;

@@ -95,7 +95,7 @@ enum RequestClass {
     TinyOfKnownClient,
 }
 
-/// The part of the budget that one request holds until this value is dropped.
+/// A *reservation*: the part of the budget that one request holds until this value is dropped.
 pub(super) struct Reservation {
     budget: MemoryBudget,
     /// Memory for the request without a large body or response.

@@ -45,8 +45,8 @@ pub(crate) trait FrontEndOperation: Copy {
     /// Returns the maximum body size of this operation in bytes. `route` is the operation's route.
     fn body_bytes_max(self, route: &Route) -> usize;
 
-    /// Returns whether this operation is available while the node is sealed (waiting for key
-    /// shares).
+    /// Returns whether this operation is available while the node is
+    /// [sealed](keswick_base::phase::Phase::Sealed).
     fn is_served_while_sealed(self) -> bool;
 
     /// Returns whether this operation is available while the cluster's feature level is too low to

@@ -29,7 +29,7 @@ const FIRST_BODY: &[u8] = br#"{"context":"e30="}"#;
 
 /// Returns whether a request may be MinIO's first one.
 ///
-/// This check is for a sidecar, which forwards requests to a cluster. The sidecar encodes the body
+/// This check is for a [sidecar](keswick_keystore::kes::KesStore). The sidecar encodes the body
 /// again, so the cluster node that denies the request can't compare it with [`FIRST_BODY`].
 pub(super) fn may_be_first_request(head: &RequestHead<'_>, body: &Body) -> bool {
     let is_for_data_key = head.path.starts_with(Operation::Generate.path());

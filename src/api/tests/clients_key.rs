@@ -1,5 +1,5 @@
-//! Tests of the *clients key*, from which the secrets of AWS KMS clients are derived. A client that
-//! could use this key could impersonate any other, so only the admin may use it.
+//! Tests of the [clients key](keswick_crypto::signing_secret). A client that could use this key
+//! could impersonate any other, so only the admin may use it.
 //!
 //! A policy is written as `(client, allow rules, deny rules)`.
 

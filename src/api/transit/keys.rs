@@ -1,7 +1,7 @@
 //! Handlers of the Vault transit API that read and change keys.
 //!
-//! An *edge server* uses another KES server, its *central server*, as its keystore. Its policy on
-//! the central server may not allow it to describe keys.
+//! The policy of an [edge server](keswick_keystore::kes::KesStore) on its central server may not
+//! allow it to describe keys.
 
 use keswick_access::Peer;
 use keswick_access::audit::Detail;

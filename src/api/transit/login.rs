@@ -8,7 +8,8 @@
 //! * A [`ChildToken`], which an API key has signed, and which expires.
 //! * A *login token*, which a server has signed, and which expires. A login with a JWT returns it,
 //!   and `auth/token/create` makes copies that may expire earlier. Its rights and lifetime come
-//!   from the *role* that the client has chosen among those in the configuration.
+//!   from the [login role](keswick_login::Role) that the client has chosen among those in the
+//!   configuration.
 
 use keswick_access::Refusal;
 use keswick_base::clock::Timestamp;

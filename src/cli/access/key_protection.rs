@@ -86,9 +86,9 @@ async fn forbid_removal(client: &Client, name: &str) -> Result<(), ClientError> 
 /// Protects the existing `key` against removal where the keystore can, and returns what has
 /// changed.
 ///
-/// If a node is configured to decrypt without a quorum, this also marks the key as *essential*.
-/// Without a quorum, such a node encrypts only with essential keys, and MinIO must encrypt with its
-/// default key in order to start.
+/// If a node is configured to decrypt without a quorum, this also marks the key as
+/// [essential](keswick_state_machine::EssentialMark). Without a quorum, such a node encrypts only
+/// with essential keys, and MinIO must encrypt with its default key in order to start.
 pub(super) async fn protect(
     client: &Client,
     name: &str,

@@ -3,9 +3,7 @@
 //! The server has no state for applications. An application is a policy of the same name, and the
 //! identities that have it.
 //!
-//! A *preset* is a template for the rules of a policy. A *login role* is an entry of the setting
-//! `transit.login`, which gives a policy to the clients that log in with it. A *named admin* is a
-//! further admin, who has no policy. `kes access` manages named admins too.
+//! `kes access` manages [named admins](keswick_state_machine::AdminRecord) too.
 
 mod admins;
 pub(crate) mod args;

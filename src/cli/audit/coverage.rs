@@ -1,9 +1,9 @@
-//! Decides which gaps a search has, once all logs have been searched.
+//! Decides which gaps (`keswick_access::audit::search::continuity`) a search has, once all logs
+//! have been searched.
 //!
-//! A *gap* is a reason why matching requests may be missing from the result, and makes the command
-//! fail. A *note* is only printed. Each server has its own audit log, so a former cluster member
-//! whose log was not searched is a gap too. Such members are known from the *history* in which each
-//! node records all members that it has seen.
+//! A gap makes the command fail. A note is only printed. Each server has its own audit log, so a
+//! former cluster member whose log was not searched is a gap too. Such members are known from the
+//! *member history* in which each node records all members that it has seen.
 //!
 //! A server deletes the oldest files of its log. The missing records before the oldest remaining
 //! file are the log's *retention gap*.

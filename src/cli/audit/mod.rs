@@ -47,15 +47,15 @@ fn show_key(args: &AuditKeyArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns whether `file` is a head file (which names a log's latest record), a signing key file or
-/// a temporary file. The shell pattern `audit.jsonl.*` matches these too, but they are not logs.
+/// Returns whether `file` is a head file, a signing key file or a temporary file. The shell pattern
+/// `audit.jsonl.*` matches these too, but they are not logs.
 fn is_auxiliary_file(file: &Path) -> bool {
     let extension = file.extension().and_then(OsStr::to_str);
     matches!(extension, Some("head" | "key" | "new"))
 }
 
-/// Runs `kes audit verify`. Prints the report, and fails if it has a *finding*: the first place at
-/// which the log is not intact.
+/// Runs `kes audit verify`. Prints the report, and fails if it names a place at which the log is
+/// not intact. It names only the first one.
 fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
     if args.files.is_empty() {
         return Err(Failure::usage("kes audit verify", "no file specified"));

@@ -1,9 +1,9 @@
 //! `kes audit search`: combines the results of several logs.
 //!
 //! Each log sends its results in parts. With `--json`, the matching records are printed in the
-//! order of their times. Otherwise they are counted by *activity*: a combination of client,
-//! operation, key and outcome. At the end, the command prints each log's *gaps*, which are the
-//! reasons why matches may be missing.
+//! order of their times. Otherwise they are counted by
+//! [activity](keswick_wire::audit_search::Activity). At the end, the command prints each log's gaps
+//! (`keswick_access::audit::search::continuity`).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Starts the searches of local logs and of servers, and receives their results.
 //!
-//! A result arrives as a stream of *parts*. A failure doesn't end the command, but becomes a *gap*
-//! of that log: a sentence that says why matching requests may be missing.
+//! A result arrives as a stream of parts. A failure doesn't end the command, but becomes a gap
+//! (`keswick_access::audit::search::continuity`) of that log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;

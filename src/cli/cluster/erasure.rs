@@ -1,12 +1,11 @@
 //! `kes cluster erase`, and the lines of the status that say where deleted keys may still be.
 //!
-//! A deleted key stays in a member's database file until that member rewrites the file, which is
-//! called an *erasure*. The command requests one through the Raft log, and waits until all members
-//! have finished it.
+//! The command requests an erasure (`keswick_state_machine::erasure`) through the Raft log, and
+//! waits until all members have finished it.
 //!
-//! An erasure doesn't delete *other copies* of keys, which are further files that a node knows of.
-//! If such a copy is inside a member's data directory, the erasure counts as unfinished there until
-//! the operator has moved or deleted the copy.
+//! An erasure doesn't delete a node's other copies of keys. If such a copy is inside a member's
+//! data directory, the erasure counts as unfinished there until the operator has moved or deleted
+//! the copy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,5 @@
-//! Removes and replaces members, and records changes of the members in the directory of `kes init`.
-//!
-//! That directory is on the operator's machine. Its *lists* are the files that enumerate the nodes,
-//! such as `admin.env`.
+//! Removes and replaces members, and records changes of the members in the
+//! [deployment directory](keswick_deployment::directory).
 
 use std::path::{Path, PathBuf};
 

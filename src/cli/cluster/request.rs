@@ -55,7 +55,7 @@ pub(super) enum Request<'a> {
     Restore(&'a Path, &'a RestoreArgs),
     Merge(&'a Path, &'a SnapshotMergeArgs),
     RotateRootKey(&'a RootKeyRotateArgs),
-    /// Raises the cluster's feature level, which decides the formats that the nodes may write.
+    /// Raises the cluster's [feature level](keswick_state_machine::Level).
     Upgrade,
     /// Performs one step of a migration of the keys to or from an external keystore.
     Migrate {

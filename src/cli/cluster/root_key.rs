@@ -1,8 +1,5 @@
-//! `kes cluster root-key`, which creates, wraps and rotates the key that encrypts all records of a
-//! cluster.
-//!
-//! A *wrapped* root key is encrypted by one or more *unseal services*, such as a cloud KMS. A node
-//! has one of them decrypt the key at its start, so that its disk needn't hold the plain key.
+//! `kes cluster root-key`, which creates, [wraps](keswick_crypto::at_rest::WrappedRootKey) and
+//! rotates the key that encrypts all records of a cluster.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! Commands for root key shares: `kes cluster root-key split` creates them, `kes cluster unseal`
 //! sends them to servers, and `kes cluster root-key combine` reconstructs the root key.
 //!
-//! A split yields a *set* of shares, of which any `threshold` reconstruct the key. The same key can
-//! be split again, but shares of different sets don't combine. Instead of the key, the nodes get a
+//! A split yields a [share set](keswick_crypto::at_rest::ShareSetMetadata). The same key can be
+//! split again, but shares of different sets don't combine. Instead of the key, the nodes get a
 //! file with public data by which they recognize the shares of the set.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,7 @@
-//! `kes cluster snapshot`, which saves, restores and merges snapshot files.
+//! `kes cluster snapshot`, which saves, [restores](keswick_state_machine::RestoreId) and
+//! [merges](keswick_state_machine::MergedKey) snapshot files.
 //!
-//! A *restore* fills an empty cluster with the content of a snapshot. A *merge* adds only the keys
-//! and key versions that a running cluster lacks. Instead of a file, each command also accepts an
-//! `s3://` URL, which [`BucketPath`] handles.
+//! Instead of a file, each command also accepts an `s3://` URL, which [`BucketPath`] handles.
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -189,9 +188,8 @@ pub(super) async fn restore(
     }
 
     // A snapshot lacks the admins that `kes access grant` has created, and the list of the
-    // essential keys, which encrypt without a quorum. `kes backup` records both beside its
-    // snapshots. Read that record now, before a running backup job writes a newer one for the
-    // restored cluster.
+    // essential keys. `kes backup` records both beside its snapshots. Read that record now, before
+    // a running backup job writes a newer one for the restored cluster.
     let follow_up_advice = names::commands_after_restore(path);
 
     let start = Instant::now();

@@ -1,7 +1,7 @@
 //! Lets the commands of `kes cluster snapshot` use an `s3://` URL instead of a file.
 //!
-//! After an upload, the snapshot is read back. An empty *marker* object beside it then records that
-//! it was verified.
+//! After an upload, the snapshot is read back. An empty state object beside it then records that it
+//! was verified.
 
 use std::io;
 use std::path::Path;
@@ -126,9 +126,9 @@ impl BucketPath {
         )
     }
 
-    /// Streams a snapshot into `writer`, reads it back, and writes its marker. Warns if the bucket
-    /// may encrypt the snapshot with a key of this cluster, whose loss would make the snapshot
-    /// unreadable too.
+    /// Streams a snapshot into `writer`, reads it back, and writes its state object. Warns if the
+    /// bucket may encrypt the snapshot with a key of this cluster, whose loss would make the
+    /// snapshot unreadable too.
     async fn upload(
         &self,
         client: &Client,
@@ -139,7 +139,7 @@ impl BucketPath {
         let write_error = |error| self.error("write", error);
         let marker = snapshot_marker(&self.name, SnapshotState::Verified);
 
-        // The marker's name starts with that of the snapshot, so this listing finds both.
+        // The state object's name starts with that of the snapshot, so this listing finds both.
         let objects_with_prefix = bucket
             .list(&self.name)
             .await
@@ -165,7 +165,7 @@ impl BucketPath {
 
         let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(write_error);
         let saved = client.stream_snapshot(write).await?;
-        // The marker of a replaced snapshot must not vouch for the new one.
+        // The state object of a replaced snapshot must not vouch for the new one.
         if exists(&marker) {
             bucket.delete(&marker).await.map_err(write_error)?;
         }

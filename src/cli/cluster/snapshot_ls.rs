@@ -1,7 +1,7 @@
 //! `kes cluster snapshot ls`: lists the scheduled snapshots of all members, and counts the keys
 //! that are in none. Also lists a bucket without a server.
 //!
-//! With `cluster.snapshots`, the members take turns saving *scheduled* snapshots. The command finds
+//! With `cluster.snapshots`, the members take turns saving scheduled snapshots. The command finds
 //! them in the reports that the members provide for `kes diagnose`.
 
 use std::collections::BTreeSet;

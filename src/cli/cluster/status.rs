@@ -1,7 +1,4 @@
 //! `kes cluster status`, which shows the state of a cluster as one member sees it.
-//!
-//! The cluster's *feature level* decides which formats the nodes may write. A *site* is the
-//! location of a node, in a cluster that spans several.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,9 +169,8 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         }));
     }
 
-    // Without a quorum, a node can at most decrypt, except with the keys that are marked as
-    // essential. A key is *ending* if that mark was removed, but some members have yet to confirm
-    // the removal.
+    // An essential key is *ending* if its essential mark was ended, but some members have yet to
+    // confirm that.
     let ending_keys = status
         .ending_essential_keys
         .iter()
@@ -232,7 +228,8 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     rows
 }
 
-/// Describes each site: its members, and how far it is behind the responding node.
+/// Describes each [site](keswick_state_machine::Sites): its members, and how far it is behind the
+/// responding node.
 fn site_texts(status: &ClusterStatus) -> impl Iterator<Item = String> {
     let mut sites = BTreeMap::<_, BTreeSet<_>>::new();
     for member in status

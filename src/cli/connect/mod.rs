@@ -1,6 +1,6 @@
 //! Builds a client from environment variables, which select the server and the credentials.
 //!
-//! If a setting has several variables, the first one that is *set* wins, even if it is empty. MinIO
+//! If a setting has several variables, the first one that is set wins, even if it is empty. MinIO
 //! KES behaves the same way, and scripts clear a setting by setting its variable to the empty
 //! string.
 
@@ -204,7 +204,7 @@ fn connection(
 
 /// Chooses how to verify server certificates. Without `--insecure` and `KES_CA_FILE`, the client
 /// trusts the system's certificates, and also those of this user's development server and of
-/// MinIO's sidecar. The sidecar is a server of this program that runs beside MinIO.
+/// MinIO's [sidecar](keswick_keystore::kes::KesStore).
 fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertificates {
     if flags.insecure {
         return TrustedServerCertificates::Insecure;

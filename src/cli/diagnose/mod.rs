@@ -3,8 +3,8 @@
 //! The diagnosis itself is in [`crate::diagnosis`]. With `--store`, the module `store` examines an
 //! object store instead.
 //!
-//! A *sidecar* is a server of this program that runs beside an object store. With `--sidecar`, the
-//! command examines that server, and adapts the advice to it.
+//! With `--sidecar`, the command examines the [sidecar](keswick_keystore::kes::KesStore) of an
+//! object store, and adapts the advice to it.
 
 pub(crate) mod args;
 mod bundle;

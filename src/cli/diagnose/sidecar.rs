@@ -1,6 +1,5 @@
-//! Adapts a diagnosis to a sidecar: a server that runs beside one application, and forwards its
-//! requests to the cluster. A sidecar has no admin and only that one client, so the usual advice
-//! often doesn't fit.
+//! Adapts a diagnosis to a [sidecar](keswick_keystore::kes::KesStore). A sidecar has no admin and
+//! only that one client, so the usual advice often doesn't fit.
 
 use std::path::Path;
 

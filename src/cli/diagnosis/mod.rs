@@ -69,8 +69,7 @@ impl Surveys {
     ) -> Diagnosis {
         let mut observations = self.observations();
 
-        // An object store such as MinIO encrypts its own settings with its default key, which
-        // should therefore be protected against removal.
+        // The default key of an object store should be protected against removal.
         let mut default_keys_gap = None;
         if observations.are_servers_ready() {
             let can_protect = observations.is_ready_cluster_with_keys();
@@ -149,7 +148,7 @@ async fn compare_with_cluster(init_directory: &Path, client: &Client) -> Vec<Fin
 
 /// Returns the note that the check of `question` has no complete result, for the reason `gap`.
 fn incomplete_check(gap: &Unchecked, question: &str) -> Finding {
-    // The other kind of gap is a check that this user or server can never run.
+    // A check that has neither failed nor timed out is one that this user or server can never run.
     let has_failed_or_timed_out = gap.is_unfinished();
     let action = if has_failed_or_timed_out {
         "repeat the command as an admin, on a machine near the servers"

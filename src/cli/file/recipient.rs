@@ -1,7 +1,7 @@
 //! The recipient type `keswick` of the [age format](https://age-encryption.org/v1).
 //!
 //! age encrypts a file with a random *file key*. A *recipient* encrypts that key into a *stanza*,
-//! an entry in the file's header, and an *identity* decrypts it from there. Our stanza is:
+//! an entry in the file's header, and an *age identity* decrypts it from there. Our stanza is:
 //!
 //! ```text
 //! -> keswick KEY-NAME ENCRYPTED-DATA-KEY

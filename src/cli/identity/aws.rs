@@ -1,8 +1,8 @@
 //! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests, or
 //! replaces the secrets of all clients.
 //!
-//! A client's access key ID is its identity. Its *secret* access key is derived from an HMAC of
-//! that identity, which the server computes with the *clients key*.
+//! A client's access key ID is its identity. Its secret access key is derived from that identity
+//! and the [clients key](keswick_crypto::signing_secret).
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;

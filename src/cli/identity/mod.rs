@@ -1,7 +1,5 @@
-//! `kes identity`: creates API keys, private keys and certificates, and computes their identities.
-//!
-//! An *API key* is an Ed25519 private key in text form. An *identity* is the hash of a public key,
-//! by which a server recognizes a client.
+//! `kes identity`: creates [API keys](keswick_crypto::api_key::ApiKey), private keys and
+//! certificates, and computes their [identities](keswick_base::identity::Identity).
 //!
 //! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the
 //! requested file, and an API key is shown once.

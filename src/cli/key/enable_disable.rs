@@ -1,7 +1,7 @@
 //! `kes key enable` and `kes key disable`.
 //!
-//! The *default key* of an object store such as MinIO also encrypts its users and settings, so
-//! `kes key disable` warns if it has disabled such a key.
+//! `kes key disable` warns if it has disabled the
+//! [default key](keswick_deployment::access::default_keys::DefaultKeys) of an object store.
 
 use keswick_base::text::quoting::quote;
 use keswick_deployment::access::default_keys::DefaultKeys;

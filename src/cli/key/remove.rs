@@ -1,7 +1,7 @@
 //! `kes key rm`: removes keys, and prints how to restore them.
 //!
-//! A *removed* key can be restored until it is *purged*. The *default key* of an object store such
-//! as MinIO also encrypts its users and settings, so its removal needs a confirmation.
+//! The removal of an object store's
+//! [default key](keswick_deployment::access::default_keys::DefaultKeys) needs a confirmation.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::quoting::quote;
@@ -183,7 +183,7 @@ pub(crate) async fn removal_text(
 }
 
 /// Prints whether and how a just-removed key can be restored. `before` lists previously
-/// removed keys with the same name.
+/// [removed keys](keswick_state_machine::RemovedKeyRecord) with the same name.
 async fn print_restore_hint(client: &Client, name: &str, before: &[DeletedKeyDescription]) {
     let Some(deleted) = deleted_keys(client, name).await else {
         return;

@@ -1,12 +1,11 @@
-//! The `kes key` subcommands that list, restore and purge removed keys.
+//! The `kes key` subcommands that list, restore and purge
+//! [removed keys](keswick_state_machine::RemovedKeyRecord).
 //!
-//! A removed key can be restored until it is *purged*, which deletes it permanently. Its name is
-//! free in the meantime, so several removed keys and one *current* key can have the same name. IDs
-//! tell the removed keys apart.
+//! Several removed keys can have the same name, and their IDs tell them apart.
 //!
-//! `kes key restore --add` merges a removed key into the current key of its name, which then also
-//! decrypts the data of the removed key. Such an *added* key is still listed as removed, but has no
-//! purge time.
+//! `kes key restore --add` turns a removed key into an
+//! [added key](keswick_state_machine::RemovedStage::Added). Such a key is still listed as removed,
+//! but has no purge time.
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;

@@ -1,8 +1,7 @@
 //! `kes key version`: disables, enables, removes, restores and purges one version of a key.
 //!
-//! A rotation adds a *version* to a key. A *removed* key or version can be restored until it is
-//! *purged*. The *default key* of an object store such as MinIO also encrypts its users and
-//! settings, so these commands need a confirmation to make one of its versions unusable.
+//! A rotation adds a version to a key. These commands need a confirmation to make a version of an
+//! object store's [default key](keswick_deployment::access::default_keys::DefaultKeys) unusable.
 
 use std::collections::BTreeSet;
 
@@ -181,7 +180,8 @@ impl<'a> SelectedVersion<'a> {
     }
 
     /// Builds the request to restore or purge this version. With `id_prefix`, the version belongs
-    /// to the removed key that has this name and such an ID.
+    /// to the [removed key](keswick_state_machine::RemovedKeyRecord) that has this name and such an
+    /// ID.
     async fn request(
         &self,
         client: &Client,
@@ -274,9 +274,9 @@ struct NodeReports {
     why_incomplete: Option<Unchecked>,
 }
 
-/// Requests a *survey* from each server: its own diagnostic report, and those of the other members.
-/// Fails if the client lacks the right to do so, or if its rights are unknown. [`Unchecked`] is the
-/// reason why a check has no complete result.
+/// Requests a [survey](keswick_wire::diagnosis::Survey) from each server. Fails if the client lacks
+/// the right to do so, or if its rights are unknown. [`Unchecked`] is the reason why a check has no
+/// complete result.
 async fn node_reports(client: &Client) -> Result<NodeReports, Unchecked> {
     Rights::of(client).await?.require(routes::DIAGNOSE, "")?;
 

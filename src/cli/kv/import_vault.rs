@@ -3,9 +3,10 @@
 //! The command keeps no state: each secret is created in one step, and a repeated run compares the
 //! secrets that exist.
 //!
-//! The *source* is a key-value (KV) engine of Vault or OpenBao, and the *mount* is the path at
-//! which that server serves it. A *deleted* version of a secret can be undeleted there, and a
-//! *destroyed* one can't. Neither can be read.
+//! The secrets come from a key-value (KV) engine of the
+//! [source server](crate::vault_source::Source), under a
+//! [KV mount](keswick_base::secret_path::SecretPath). Neither a deleted nor a destroyed version of
+//! a secret can be read there.
 
 use std::collections::BTreeSet;
 
@@ -99,8 +100,8 @@ async fn removed_secrets(cluster: &Client, prefix: &str) -> Result<Vec<ListedSec
     Ok(removed)
 }
 
-/// Fails if one of the `removed` secrets has the `path`. It counts as a copy of the source's secret
-/// if both have the same creation time for its highest version, which an import keeps.
+/// Fails if one of the `removed` secrets has the `path`. It counts as a copy of the source server's
+/// secret if both have the same creation time for its highest version, which an import keeps.
 fn check_not_removed(
     removed: &[ListedSecret],
     path: &str,
@@ -121,7 +122,7 @@ fn check_not_removed(
     result
 }
 
-/// The versions of one secret at the source.
+/// The versions of one secret at the source server.
 struct SourceVersions {
     /// Creation time of each version, and its JSON if it is readable.
     versions: Vec<(Timestamp, Option<SecretString>)>,
@@ -140,7 +141,8 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Walks the source, and returns the sorted paths below the mount that start with `prefix`.
+    /// Walks the source server, and returns the sorted paths below the mount that start with
+    /// `prefix`.
     ///
     /// These are the paths of secrets, with one exception: if a folder can't be listed, the result
     /// has the path of the folder itself (see [`is_folder`]). The folder thus gets a failed entry
@@ -181,7 +183,7 @@ impl Copier<'_> {
         Ok(paths)
     }
 
-    /// Returns the names in `folder` at the source. Those of subfolders end with a slash.
+    /// Returns the names in `folder` at the source server. Those of subfolders end with a slash.
     async fn list(&self, folder: &str) -> Result<Vec<String>, CopyError> {
         // Check that the folder can contain a valid secret, by parsing the path of a secret with
         // the dummy name `x`. Paths have a maximum length, so this also bounds the walk's depth.
@@ -256,7 +258,7 @@ impl Copier<'_> {
         Ok(CopyOutcome { status, remark })
     }
 
-    /// Reads all versions of the secret at `path` from the source.
+    /// Reads all versions of the secret at `path` from the source server.
     async fn read_versions(
         &self,
         path: &str,
@@ -322,8 +324,8 @@ impl Copier<'_> {
     }
 
     /// Prints a note about the cluster's secrets with `prefix` that are not among the sorted
-    /// `paths` of the source. Leaves out those below a folder that could not be listed, because the
-    /// source may still have them.
+    /// `paths` of the source server. Leaves out those below a folder that could not be listed,
+    /// because the source server may still have them.
     async fn note_secrets_deleted_at_source(&self, prefix: &str, paths: &[String]) {
         let mount_prefix = format!("{}/", self.mount);
         let full_prefix = format!("{mount_prefix}{prefix}");

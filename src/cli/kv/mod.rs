@@ -1,9 +1,8 @@
-//! `kes kv`: the admin's commands for the secrets of storage systems. None prints a value.
+//! `kes kv`: the admin's commands for the [KV secrets](keswick_base::secret_path::SecretPath) of
+//! storage systems. None prints a value.
 //!
-//! A *secret* is a versioned JSON value in the key-value (KV) API that is compatible with Vault.
-//! Its path starts with a *mount*, a top folder that the nodes are configured to serve. These
-//! commands restore or purge a *removed* secret, which is gone as a whole, or a single *destroyed*
-//! version. A *deleted* version is less final, because clients can undelete it themselves.
+//! These commands restore or purge a removed secret, which is gone as a whole, or a single
+//! destroyed version.
 
 pub(crate) mod args;
 mod import_vault;

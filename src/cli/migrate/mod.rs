@@ -4,9 +4,9 @@
 //! runs. Values are copied byte for byte, and each copy is read back. Entries that are not keys are
 //! not copied.
 //!
-//! No key is ever lost. The source is never written, and each value is read from it before the
-//! target is changed. Keystores have no update operation, so `--force` has to delete a key before
-//! creating it:
+//! No key is ever lost. The source keystore is never written, and each value is read from it before
+//! the target is changed. Keystores have no update operation, so `--force` has to delete a key
+//! before creating it:
 //!
 //! * A target value that equals the source value is left alone. It is therefore safe to name the
 //!   same keystore twice, or to start over after an interruption.
@@ -129,8 +129,8 @@ pub(crate) struct Migration<'a> {
     pub(crate) on_conflict: OnConflict,
     /// Whether to only report what would be copied, without writing.
     pub(crate) dry_run: bool,
-    /// Whether to wait for recently created keys to appear in the source's listing, and then list
-    /// it again (`--wait`).
+    /// Whether to wait for recently created keys to appear in the source keystore's listing, and
+    /// then list it again (`--wait`).
     pub(crate) waits: bool,
     pub(crate) counts: MigrationCounts,
     /// Lowercased names of source keys that differ only in case. Empty if the target keystore is
@@ -184,7 +184,7 @@ impl Migration<'_> {
     }
 
     /// Copies every key that the pattern selects. If it selects all keys, also marks an empty
-    /// target as incomplete at the start, and removes that mark at the end.
+    /// target as incomplete at the start, and removes that marker at the end.
     async fn run(&self) -> Result<(), Failure> {
         self.call(|| self.from.check_listing_is_whole())
             .await
@@ -238,8 +238,8 @@ impl Migration<'_> {
         }
     }
 
-    /// Waits until the source lists its recently created keys. Sleeps in short steps, so that
-    /// Ctrl-C is noticed.
+    /// Waits until the source keystore lists its recently created keys. Sleeps in short steps, so
+    /// that Ctrl-C is noticed.
     async fn wait_for_listing(&self) {
         let mut remaining_time = self.from.properties().listing_lag;
         print_note(&format!(
@@ -252,15 +252,16 @@ impl Migration<'_> {
         }
     }
 
-    /// Returns whether the target has the mark of a migration, or its marks can't be read. A server
-    /// refuses to use it in both cases.
+    /// Returns whether the target has the marker of a migration, or its markers can't be read. A
+    /// server refuses to use it in both cases.
     async fn may_target_be_marked(&self) -> bool {
         check_usable(self.to).await.is_err()
     }
 
-    /// Checks that the target has every valid key that the source has now.
+    /// Checks that the target has every valid key that the source keystore has now.
     async fn check_complete(&self) -> Result<(), Failure> {
-        // In a comparison, "old" is the source. A value that is not a valid key is never copied.
+        // In a comparison, "old" is the source keystore. A value that is not a valid key is never
+        // copied.
         let is_missing = |key: &KeyComparison| {
             matches!(
                 key,

@@ -15,7 +15,7 @@ const BAR_COLUMNS: u64 = 30;
 /// Progress and results of a migration.
 #[derive(Default)]
 pub(crate) struct MigrationCounts {
-    /// Number of keys to process, or `None` until the source has been listed.
+    /// Number of keys to process, or `None` until the source keystore has been listed.
     pub(crate) total: Cell<Option<u64>>,
     /// Number of keys processed so far.
     pub(crate) done: Cell<u64>,
@@ -27,10 +27,10 @@ pub(crate) struct MigrationCounts {
     /// Names of keys that differ between source and target, including those that `--force` has
     /// replaced.
     pub(crate) differing: RefCell<Vec<String>>,
-    /// Key names that appear in the source's listing but have no value.
+    /// Key names that appear in the source keystore's listing but have no value.
     pub(crate) absent: RefCell<Vec<String>>,
-    /// Names in the source that no key can have: invalid names, and entries of other programs whose
-    /// names have dots.
+    /// Names in the source keystore that no key can have: invalid names, and entries of other
+    /// programs whose names have dots.
     pub(crate) foreign: RefCell<Vec<String>>,
     /// Names of entries that are soft-deleted, expired or not written by KES, each with the reason.
     pub(crate) skipped: RefCell<BTreeSet<String>>,
@@ -58,7 +58,7 @@ impl MigrationCounts {
     }
 
     /// Records a key that can't be read or decoded. A target that is marked as incomplete then
-    /// keeps that mark, so that no server uses it.
+    /// keeps that marker, so that no server uses it.
     pub(crate) fn add_damaged(&self, name: &str, reason: impl Display) {
         self.damaged.borrow_mut().push(format!("{name}: {reason}"));
     }
@@ -162,8 +162,8 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
 }
 
 /// Prints a note if the migration had nothing to do, which may be due to a wrong configuration: the
-/// source lists no keys, or it has the same location as the target. This is only a note, because
-/// scripts rely on the summary and the exit code of such a run.
+/// source keystore lists no keys, or it has the same location as the target. This is only a note,
+/// because scripts rely on the summary and the exit code of such a run.
 pub(crate) fn note_suspicious_configuration(migration: &Migration<'_>) {
     if migration.counts.total.get() == Some(0) {
         print_note("the source lists no such keys; check its location, and the pattern");

@@ -305,7 +305,7 @@ async fn a_dry_run_reports_the_changes_without_writing() {
     }
 }
 
-/// `--merge` keeps target keys that differ from the source, and lists them in the summary.
+/// `--merge` keeps target keys that differ from the source keystore, and lists them in the summary.
 #[tokio::test]
 async fn merge_keeps_and_reports_differing_keys() {
     let from = store(&[("a", "1"), ("b", "2"), ("c", "3")]).await;
@@ -364,7 +364,7 @@ async fn a_listed_name_without_a_value_is_skipped_and_reported() {
     assert!(!migration.counts.has_unmigrated_keys(OnConflict::Fail));
 }
 
-/// With `--wait`, keys that appear late in the source's listing are copied too.
+/// With `--wait`, keys that appear late in the source keystore's listing are copied too.
 #[tokio::test(start_paused = true)]
 async fn wait_copies_keys_that_are_listed_late() {
     for waits in [false, true] {

@@ -1,8 +1,7 @@
 //! `kes reload`: makes servers read their configuration files again, and prints the result of each.
 //!
-//! A *server* is an address that the command sends its request to. A *member* is a node of a
-//! cluster. Each server reports the members of its cluster, so the command also notices members
-//! that it has not reached.
+//! Here, a server is an address that the command sends its request to. Each server reports the
+//! members of its cluster, so the command also notices members that it has not reached.
 
 pub(crate) mod args;
 

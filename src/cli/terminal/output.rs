@@ -196,7 +196,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Detects the output settings. Terminal mode is on if standard output *or* standard error is a
+    /// Detects the output settings. Terminal mode is on if standard output or standard error is a
     /// terminal.
     pub(crate) fn detect() -> Self {
         let stdout = io::stdout().is_terminal();

@@ -1,8 +1,8 @@
 //! Keeps the progress line and the other output of a command apart at a terminal.
 //!
 //! The progress line is the last line of the terminal, and is redrawn in place. Other output is
-//! written through this module, which erases the line first. An *activity* is a step of a command
-//! that shows progress. Activities can be nested, and share the one line.
+//! written through this module, which erases the line first. A *progress activity* is a step of a
+//! command that shows progress. Activities can be nested, and share the one line.
 
 use std::io::{self, IsTerminal, Write};
 

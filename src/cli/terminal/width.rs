@@ -1,7 +1,7 @@
 //! Fits help texts and tables into the width of a terminal. No word is ever cut.
 //!
-//! A table that is too wide is printed as *records*: each row becomes its first cell, followed by
-//! indented `name: value` fields.
+//! A table that is too wide is printed as *row records*: each row becomes its first cell, followed
+//! by indented `name: value` fields.
 
 use keswick_base::os::system;
 use keswick_base::text::printable::escape_for_display;

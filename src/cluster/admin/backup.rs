@@ -1,9 +1,7 @@
 //! Provides the data for a backup job: the scheduled snapshot files of all members, and the
-//! *unsaved names*. Those are the names of the admins, essential keys and nodes, which snapshot
-//! files leave out.
-//!
-//! An *essential key* is one that an operator has marked, so that nodes encrypt with it even
-//! without a quorum.
+//! *unsaved names*. Those are the names of the admins,
+//! [essential keys](keswick_state_machine::EssentialMark) and nodes, which snapshot files leave
+//! out.
 
 use std::collections::BTreeMap;
 

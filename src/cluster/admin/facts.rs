@@ -1,7 +1,4 @@
 //! Provides facts about the cluster and its keys for a diagnosis. Needs no leader and no quorum.
-//!
-//! A cluster may span several *sites* (data centers). In a *takeover*, one site continues without
-//! the nodes of a lost site. When such a node rejoins, it keeps what it had as its *former data*.
 
 use std::time::Duration;
 
@@ -25,8 +22,7 @@ impl ClusterAdmin {
     pub fn facts(&self, kv_mounts: &[String]) -> MemberFacts {
         let availability = self.root_key_availability();
         let state = self.raft().local().state();
-        // An essential key can encrypt even without a quorum. Leave out the keys for which an
-        // operator has begun to revoke that status.
+        // Leave out the keys for which an operator has ended the essential mark.
         let essential = state
             .essential_keys()
             .filter(|(_, mark)| mark.ended_by.is_none());
@@ -76,14 +72,13 @@ impl ClusterAdmin {
             .into_iter()
             .filter(|id| *id != active);
 
-        // Only a clean disk reports the epoch (sequence number) of the current root key.
+        // Only a clean disk reports the epoch of the current root key.
         let is_disk_clean = raft.old_records().clean_epoch() == root.epoch;
 
         Some(SecretFacts {
             active_root_key: active.to_string(),
             rotation_is_unfinished: state.roots().len() > 1,
             runs_rotation: self.runs_rotation(),
-            // Old records are purged keys, and data that a former root key has encrypted.
             has_old_records: !is_disk_clean,
             erasure_in_hours: state.hours_until_erasure(),
             root_keys: LoadedSecrets {

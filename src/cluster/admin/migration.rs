@@ -1,12 +1,11 @@
-//! Operator commands that start, cut over and roll back a key migration.
+//! Operator commands that start, cut over and roll back a key
+//! [migration](keswick_state_machine::Migration).
 //!
-//! A migration moves the keys between the cluster and an external keystore. It copies them, and is
-//! *complete* once both have the same keys. The *cut-over* then switches to the new keystore,
-//! whereas a *roll-back* returns to the old one. Either takes effect only when all pending key
-//! changes have released their *claims*, which are locks on key names.
+//! A cut-over or a roll-back takes effect only when all pending key changes have released their
+//! [claims](keswick_state_machine::ClaimRecord).
 //!
 //! After a cut-over to the external keystore, the cluster normally keeps its own copies for 30 days
-//! as *removed keys*, which an operator can restore.
+//! as [removed keys](keswick_state_machine::RemovedKeyRecord), which an operator can restore.
 
 use std::time::Duration;
 
@@ -53,8 +52,8 @@ pub enum MigrationError {
         .0.len(), join_truncated(.0)
     )]
     NotStorableExternally(Vec<String>),
-    /// These keys are essential, which means that a node may encrypt with them without a quorum.
-    /// Such a node would keep using them after the migration.
+    /// These keys are [essential](keswick_state_machine::EssentialMark). Such a node would keep
+    /// using them after the migration.
     #[error(
         "essential keys cannot be migrated; first run 'kes cluster essential-key rm' for {}",
         join_truncated(.0)

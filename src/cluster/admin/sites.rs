@@ -1,8 +1,8 @@
-//! The admin's commands for sites, and the facts about sites that the status and a diagnosis show.
+//! The admin's commands for [sites](keswick_state_machine::Sites), and the facts about sites that
+//! the status and a diagnosis show.
 //!
-//! A site is a location of nodes, such as a data center. In a *takeover*, a second site continues
-//! the cluster without the first one, whose latest keys it may lack. Until the admin ends the
-//! takeover, the cluster therefore neither creates keys nor reports unknown keys as absent.
+//! After a takeover, the cluster may lack the latest keys of the lost site. Until the admin ends
+//! the takeover, the cluster therefore neither creates keys nor reports unknown keys as absent.
 
 use keswick_base::clock::Timestamp;
 use keswick_raft::{ClusterError, MembershipError, ProposeError};

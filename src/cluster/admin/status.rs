@@ -91,7 +91,7 @@ pub struct ClusterStatusView {
     pub other_copies: OtherCopies,
     /// This node's phase, which indicates whether it can serve keys. `None` if not yet known.
     pub phase: Option<Phase>,
-    /// The cluster's feature level, which determines the data formats it may write.
+    /// The cluster's [feature level](keswick_state_machine::Level).
     pub level: FeatureLevelStatus,
     /// The most important error or warning, if there is one. Examples are blocked key creation (see
     /// [`ClusterAdmin::problem`]), different settings among the members, and a shortage of memory.
@@ -102,8 +102,7 @@ pub struct ClusterStatusView {
     /// which the operator has withdrawn that permission stays listed until all nodes have confirmed
     /// the withdrawal.
     pub essential_keys: Vec<(String, bool)>,
-    /// The sites (data centers) of the members, and the takeover if one site has replaced the lost
-    /// voters of another.
+    /// The [sites](keswick_state_machine::Sites) of the members, and the takeover if there is one.
     pub sites: Sites,
     /// How far each other site is behind this node.
     pub site_lags: BTreeMap<String, SiteLag>,

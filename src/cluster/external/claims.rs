@@ -1,15 +1,16 @@
-//! Claims: exclusive, time-limited locks on key names in an external keystore.
+//! Acquires and releases [claims](keswick_state_machine::ClaimRecord), which are limited in time.
 //!
 //! A claim is stored in the replicated state ([`ClaimRecord`]), so only one node can hold it. The
-//! holder may use its claim for [`CLAIM_LEASE`] after proposing it. Another node may take the claim
-//! over once it has seen the same holder for [`CLAIM_TAKEOVER_AFTER`], which is longer. Each node
-//! measures these durations locally, so clocks need not be synchronized.
+//! holder may use its claim during the *claim lease*, which lasts for [`CLAIM_LEASE`] after it has
+//! proposed the claim. Another node may take the claim over once it has seen the same holder for
+//! [`CLAIM_TAKEOVER_AFTER`], which is longer. Each node measures these durations locally, so clocks
+//! need not be synchronized.
 //!
 //! The claim for a key creation also stores the new key, encrypted with the cluster's root key, so
 //! that another node can finish the creation.
 //!
-//! A *migration* moves the keys between the external keystore and the cluster. No claims are
-//! granted while it is starting or ending.
+//! No claims are granted while a [migration](keswick_state_machine::Migration) is starting or
+//! ending.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -34,8 +35,8 @@ pub(crate) struct HeldClaim {
 }
 
 impl HeldClaim {
-    /// Creates a claim (key name lock) for a new proposal. The lease starts now, because the
-    /// proposal may commit immediately.
+    /// Creates a [claim](keswick_state_machine::ClaimRecord) for a new proposal. The lease starts
+    /// now, because the proposal may commit immediately.
     fn begin(name: &str) -> Result<Self, ProposeError> {
         Ok(Self {
             name: name.to_owned(),
@@ -72,7 +73,7 @@ struct HolderFirstSeen {
     since: Instant,
 }
 
-/// Acquires and releases claims (cluster-wide locks on key names) for this node.
+/// Acquires and releases claims for this node.
 pub(crate) struct Claims<R> {
     replica: R,
     /// When this node first saw each lock's current holder, by key name. An entry is dropped after
@@ -92,7 +93,7 @@ impl<R: Replica> Claims<R> {
         &self.replica
     }
 
-    /// Returns the claim (lock) on a key name, if this node knows of one.
+    /// Returns the claim on a key name, if this node knows of one.
     pub(crate) fn find(&self, name: &str) -> Option<ClaimRecord> {
         self.replica
             .with_state(|state| state.claim_record(name).cloned())

@@ -1,20 +1,20 @@
 //! Coordinates writes to an external keystore. The keystore holds the keys, and the cluster decides
 //! which node may change each one.
 //!
-//! A node claims (locks) a key name before changing the key, see [`crate::external::claims`]. Two
-//! nodes can therefore never write different keys under one name, even if the keystore's `create`
-//! is not atomic:
+//! A node claims a key name before changing the key, see [`crate::external::claims`]. Two nodes can
+//! therefore never write different keys under one name, even if the keystore's `create` is not
+//! atomic:
 //!
 //! * A creation is acknowledged, or rejected as a duplicate, only once the key is in the keystore.
 //!   The keystore is thus authoritative for reads, which need no quorum.
-//! * An interrupted creation is finished with the encrypted value stored in its claim. All nodes
-//!   that finish it write the same value.
+//! * An interrupted creation is finished with the encrypted value stored in its
+//!   [claim](keswick_state_machine::ClaimRecord). All nodes that finish it write the same value.
 //! * An interrupted deletion is not finished by other nodes. They release its claim when the
 //!   keystore responds.
 //! * All nodes drop a key from their caches when a claim on its name is released.
 //!
-//! A *migration* moves the keys between the external keystore and the cluster's own storage. Both
-//! are in use until the *cut-over*, which switches to the new one.
+//! During a migration, both the external keystore and the cluster's own storage are in use until
+//! the [cut-over](keswick_state_machine::Migration).
 
 mod copies;
 mod create;
@@ -63,9 +63,9 @@ use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
 
-/// How long a request waits for the claim (lock) on a key name. This leaves time to take over
-/// another node's claim and finish its operation. The sum of this time and `CLAIM_LEASE` must fit
-/// into `STORE_CALL_TIMEOUT`.
+/// How long a request waits for the claim on a key name. This leaves time to take over another
+/// node's claim and finish its operation. The sum of this time and `CLAIM_LEASE` must fit into
+/// `STORE_CALL_TIMEOUT`.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Timeout for releasing a key name lock after a completed change. After a timeout, another node
@@ -247,8 +247,8 @@ async fn with_deadline<T>(
         .unwrap_or_else(|_elapsed| Err(timeout_error()))
 }
 
-/// Builds the record to propose for a new claim (key name lock). Both IDs are placeholders, which
-/// the state machine replaces with the request ID of the proposal.
+/// Builds the record to propose for a new claim. Both IDs are placeholders, which the state machine
+/// replaces with the request ID of the proposal.
 fn claim_record(change: PendingKeyChange) -> ClaimRecord {
     ClaimRecord {
         request_id: 0,

@@ -41,7 +41,7 @@ pub(crate) enum ActiveKeyStores<'a, R: Replica> {
 }
 
 impl<'a, R: Replica> ActiveKeyStores<'a, R> {
-    /// Returns the source and the target, or `None` if only one keystore is in use.
+    /// Returns the source keystore and the target, or `None` if only one keystore is in use.
     pub(crate) fn pair(self) -> Option<MigrationPair<'a, R>> {
         match self {
             Self::One(_) => None,
@@ -129,13 +129,13 @@ impl<R: Replica> KeyStoreSelector<R> {
             Err(error) => error,
         };
 
-        // The source has failed, so fall back to the target. Once copying is complete, the target
-        // has the same key, unless the name is claimed (locked) for a change.
+        // The source keystore has failed, so fall back to the target. Once copying is complete, the
+        // target has the same key, unless the name is claimed (locked) for a change.
         let is_claimed = |state: &State| state.claim_record(name.as_str()).is_some();
         if !is_complete || self.replica.with_state(is_claimed) {
             return Err(error);
         }
-        // If the target fails too, report the error of the source, which is authoritative.
+        // If the target fails too, report the error of the source keystore, which is authoritative.
         get(pair.to.store()).await.map_err(|_| error)
     }
 }

@@ -2,8 +2,8 @@
 //! both.
 //!
 //! The source has all keys, and is authoritative for every name that isn't locked. A node locks a
-//! key name before changing the key. The lock is called a *claim*, and is valid for a short
-//! *lease*. Both keystores agree when the lock is released:
+//! key name with a [claim](keswick_state_machine::ClaimRecord) before changing the key. Both
+//! keystores agree when the lock is released:
 //!
 //! * A creation writes to the target first. Reads use the source, so no client sees a key that the
 //!   target rejects.
@@ -12,8 +12,8 @@
 //!   has seen the key disappear.
 //! * A node that takes over an abandoned deletion or copy makes the target match the source.
 //!
-//! A *refusal* is an error after which the keystore is certainly unchanged. After any other error,
-//! the change may still take effect.
+//! A *keystore refusal* is an error after which the keystore is certainly unchanged. After any
+//! other error, the change may still take effect.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -42,7 +42,7 @@ pub(crate) enum MigrationSide<'a, R: Replica> {
 pub(crate) struct MigrationPair<'a, R: Replica> {
     pub(crate) from: MigrationSide<'a, R>,
     pub(crate) to: MigrationSide<'a, R>,
-    /// Whether every key in the target is known to be a copy from the source.
+    /// Whether every key in the target is known to be a copy from the source keystore.
     pub(crate) target_has_only_copies: bool,
 }
 
@@ -159,7 +159,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
 pub(crate) enum WriteBack {
     /// Only report the key.
     DryRun,
-    /// Write the key to the source.
+    /// Write the key to the source keystore.
     Write,
 }
 
@@ -168,7 +168,7 @@ pub(crate) enum WriteBack {
 pub(crate) enum WriteBackFinding {
     /// Only the target had the key.
     OnlyInTarget,
-    /// The source has the same key, or the target has no key.
+    /// The source keystore has the same key, or the target has no key.
     NothingToWrite,
 }
 
@@ -190,7 +190,7 @@ fn ignore_not_found(result: Result<ChangeOutcome, StoreError>) -> Result<(), Sto
 }
 
 impl<R: Replica> MigrationPair<'_, R> {
-    /// Stores `value` in both keystores, unless the source has a different value.
+    /// Stores `value` in both keystores, unless the source keystore has a different value.
     ///
     /// The target is written first. If the source then rejects the key, the copy in the target is
     /// removed. If that removal fails, the error is a temporary one. The caller then keeps the
@@ -202,10 +202,12 @@ impl<R: Replica> MigrationPair<'_, R> {
         value: &SecretBytes,
     ) -> Result<KeyCreationOutcome, StoreError> {
         match self.from.get(claim, name).await {
-            // An earlier attempt of this creation has written the source. Continue, to finish it.
+            // An earlier attempt of this creation has written the source keystore. Continue, to
+            // finish it.
             Ok(stored) if stored == *value => {}
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
-            // The source has another value under this name, or one that fails its integrity check.
+            // The source keystore has another value under this name, or one that fails its
+            // integrity check.
             Ok(_) | Err(StoreError::NotAuthentic { .. }) => {
                 // An earlier attempt may have left the value in the target.
                 self.remove_copy(claim, name, Some(value))
@@ -222,27 +224,28 @@ impl<R: Replica> MigrationPair<'_, R> {
 
         match self.from.write(claim, name, value).await {
             Ok(KeyCreationOutcome::Stored) => Ok(KeyCreationOutcome::Stored),
-            // This only happens if a writer outside this cluster changes the source.
+            // This only happens if a writer outside this cluster changes the source keystore.
             Ok(KeyCreationOutcome::NameTaken) => {
                 self.remove_copy(claim, name, Some(value))
                     .await
                     .map_err(cluster_unavailable)?;
                 Ok(KeyCreationOutcome::NameTaken)
             }
-            // The source certainly lacks the key, so undo the write to the target.
+            // The source keystore certainly lacks the key, so undo the write to the target.
             Err(error) if is_refusal(&error) => {
                 self.remove_copy(claim, name, Some(value))
                     .await
                     .map_err(cluster_unavailable)?;
                 Err(error)
             }
-            // The source may still store the key, so the copy stays until the lock is taken over.
+            // The source keystore may still store the key, so the copy stays until the lock is
+            // taken over.
             Err(error) => Err(error),
         }
     }
 
     /// Abandons a creation by removing `value` from the target. Returns `false` and does nothing if
-    /// the source has the key, because a client may have seen it.
+    /// the source keystore has the key, because a client may have seen it.
     pub(crate) async fn abandon_creation(
         &self,
         claim: &HeldClaim,
@@ -259,8 +262,8 @@ impl<R: Replica> MigrationPair<'_, R> {
         }
     }
 
-    /// Deletes the key from both keystores. A key in the target that is not a copy of the source's
-    /// key is left alone.
+    /// Deletes the key from both keystores. A key in the target that is not a copy of the source
+    /// keystore's key is left alone.
     pub(crate) async fn delete(
         &self,
         claim: &HeldClaim,
@@ -278,9 +281,9 @@ impl<R: Replica> MigrationPair<'_, R> {
             .map_err(cluster_unavailable)?;
 
         match self.from.delete(claim, name).await {
-            // The source keeps the key, but the target's copy is already gone. Report a temporary
-            // error so that the lock stays held. The node that takes over the lock then copies the
-            // key again.
+            // The source keystore keeps the key, but the target's copy is already gone. Report a
+            // temporary error so that the lock stays held. The node that takes over the lock then
+            // copies the key again.
             Err(error) if is_refusal(&error) => Err(cluster_unavailable(error)),
             result => result,
         }
@@ -313,8 +316,8 @@ impl<R: Replica> MigrationPair<'_, R> {
         }
     }
 
-    /// Brings the target in line with the source for one key, and verifies any write by reading it
-    /// back.
+    /// Brings the target in line with the source keystore for one key, and verifies any write by
+    /// reading it back.
     ///
     /// Never overwrites a key. Removes a key only if it is a known copy and `may_remove` is set,
     /// which means that a deletion was started. Any other difference fails with a [`Conflict`].
@@ -342,9 +345,9 @@ impl<R: Replica> MigrationPair<'_, R> {
         Ok(ReconcileOutcome::Copied)
     }
 
-    /// Finds out whether only the target has the key `name`, and writes it back to the source if
-    /// `mode` says so. A roll-back needs this, because the source may have lost a key since it was
-    /// copied, for example in a restore from a backup.
+    /// Finds out whether only the target has the key `name`, and writes it back to the source
+    /// keystore if `mode` says so. A roll-back needs this, because the source may have lost a key
+    /// since it was copied, for example in a restore from a backup.
     ///
     /// Never overwrites an entry. Fails with a [`Conflict`] if the source has another value, and
     /// with [`StoreError::Deleted`] if a deleted entry occupies the name.
@@ -357,7 +360,7 @@ impl<R: Replica> MigrationPair<'_, R> {
         let value = match self.to.get_key(claim, name).await {
             Err(StoreError::NotFound) => return Ok(WriteBackFinding::NothingToWrite),
             // The entry is no key, so it needs no rescue. An earlier release has copied it from
-            // another program that shares the source.
+            // another program that shares the source keystore.
             Err(error) if error.is_foreign_entry() => return Ok(WriteBackFinding::NothingToWrite),
             result => result?,
         };

@@ -1,7 +1,7 @@
 //! Background task that finishes abandoned changes to an external keystore.
 //!
-//! A change is abandoned if its node crashed or the keystore did not respond. Its claim (lock on
-//! the key name) then stays in the replicated state.
+//! A change is abandoned if its node crashed or the keystore did not respond. Its claim then stays
+//! in the replicated state.
 
 use std::sync::Weak;
 use std::time::Duration;

@@ -4,7 +4,8 @@
 //! would then have its own keys under the same names, and all would look healthy. To detect this, a
 //! node writes a temporary entry to the keystore. If the keystore rejects that write, the node
 //! proves instead that it knows some existing keys. The other nodes check this evidence against
-//! their own keystore ([`SharedKeystoreChallenge`]). One such exchange is called a *probe*.
+//! their own keystore ([`SharedKeystoreChallenge`]). One such exchange is called a *shared-keystore
+//! probe*.
 //!
 //! Until a majority confirms the keystore, the node refuses to change keys or report them as
 //! missing, and the module `reads` decides which keys it serves. If other nodes see a different

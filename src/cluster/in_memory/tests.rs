@@ -4,9 +4,6 @@
 //! Many tests run a list of [`Step`]s through [`ModelHarness`], which performs each step on the
 //! keystore and on a reference model, and compares the two. Several keys can have had the same
 //! name, so the model identifies each key by a unique number, its `uid`.
-//!
-//! A *removed* key has been deleted, but can still be restored. If its name is in use again, it can
-//! be *added* to the new key, which then decrypts the ciphertexts of both.
 
 mod attributes;
 mod dotted_names;
@@ -460,9 +457,9 @@ fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
 
 #[test]
 fn a_key_that_has_too_many_parts_to_be_added_can_be_restored_under_another_name() {
-    // Each round adds the former key to a new one, together with its *parts*: the keys that were
-    // added to it in earlier rounds. A key can have at most four parts, so the fifth addition is
-    // refused. The key that stays removed has four parts, and thus decrypts five ciphertexts.
+    // Each round adds the former key to a new one, together with its parts from earlier rounds. A
+    // key can have at most four parts, so the fifth addition is refused. The key that stays removed
+    // has four parts, and thus decrypts five ciphertexts.
     let mut steps: Vec<&[Step]> = vec![&[Step::Create("a"), Step::Encrypt("a")]];
     steps.extend([&REPLACE_AND_ADD[..]; 5]);
     let restore = [Step::Restore("a", 0, model::RestoreMode::As("b"))];

@@ -1,5 +1,5 @@
-//! Finds and restores the disabled and removed versions of added keys. An added key is a removed
-//! key that has become part of the current key with the same name.
+//! Finds and restores the disabled and removed versions of
+//! [added keys](keswick_state_machine::RemovedStage::Added).
 
 use keswick_keystore::StoreError;
 use keswick_state_machine::{Op, RequestId, State, VersionStage};

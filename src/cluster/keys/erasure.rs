@@ -1,8 +1,7 @@
 //! Wipes the keys that were deleted for good from the members' disks, on request.
 //!
-//! A soft-deleted (*removed*) key or version can still be restored, so it stays on the disks until
-//! it expires. A removed key can also be *added* to a newer key of the same name, which then
-//! decrypts its ciphertexts.
+//! A [removed key](keswick_state_machine::RemovedKeyRecord) or version can still be restored, so it
+//! stays on the disks until it expires.
 
 use std::collections::BTreeSet;
 

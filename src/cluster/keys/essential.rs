@@ -1,14 +1,14 @@
-//! Reads keys on a node without a quorum, and manages the essential keys.
+//! Reads keys on a node without a quorum, and manages the
+//! [essential keys](keswick_state_machine::EssentialMark).
 //!
-//! Without a quorum, a node uses ordinary keys only to decrypt. An *essential* key also encrypts,
-//! so it must not be removed while any node may still consider it essential. A record in the state,
-//! the *mark*, makes a key essential and blocks its removal. The mark is taken away in two steps.
-//! First it is *ended*: a node that has applied this change no longer treats the key as essential.
-//! The mark is deleted once all current members have confirmed that they have applied the change.
+//! Without a quorum, a node uses ordinary keys only to decrypt. An essential key also encrypts, so
+//! it must not be removed while any node may still consider it essential. Its essential mark blocks
+//! the removal. An ended mark is deleted once all current members have confirmed that they have
+//! applied its end.
 //!
 //! A former member gets no more log entries, so it can't confirm that. Instead, it blocks the
-//! deletion of the mark through its *member record*, which stays in the state after its removal
-//! from the cluster. That record ends in one of two ways:
+//! deletion of the mark through its [member record](keswick_state_machine::MemberRecord), which
+//! stays in the state after its removal from the cluster. That record ends in one of two ways:
 //!
 //! - The former member reports to the leader that it has stopped serving. It then blocks nothing.
 //! - Its `cluster.stale_reads` passes without such a report. Its name is then copied to
@@ -103,7 +103,8 @@ impl<R: Replica> RaftKeyStore<R> {
             // The key is already an ordinary key.
             return Ok(());
         };
-        // The mark was ended above, so only a concurrent request can have made it valid again.
+        // The essential mark was ended above, so only a concurrent request can have made it valid
+        // again.
         let ended_by = mark.ended_by.ok_or_else(marked_again_error)?;
 
         if check == PurgePrecondition::Required {
@@ -124,8 +125,8 @@ impl<R: Replica> RaftKeyStore<R> {
             // A member objects if the cluster's history is in doubt, for example because the member
             // has log entries that the leader lacks.
             self.raft.check_objections(),
-            // The current members that may not have applied the entry that ended the mark, and the
-            // former members whose member record has not ended.
+            // The current members that may not have applied the entry that ended the essential
+            // mark, and the former members whose member record has not ended.
             self.raft.members_behind()
         );
         objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;

@@ -58,7 +58,7 @@ pub(crate) fn removed_versions(
 }
 
 /// Checks that the cluster would store a new key now, so that an import can find that out before it
-/// makes a key exportable at the source.
+/// makes a key exportable at the source server.
 pub(crate) async fn check_accepts_keys(replica: &impl Replica) -> Result<(), StoreError> {
     check_memory(replica).await?;
     if replica.with_state(|state| state.counts().keys) >= CLUSTER_KEYS_MAX {

@@ -1,18 +1,14 @@
 //! The keystore that stores keys in the cluster itself.
 //!
 //! It encrypts keys with the root key before they enter the replicated state, and decrypts them on
-//! reads. It reports a key as missing only after a read barrier, which waits until this node has
-//! applied everything that the leader has committed.
+//! reads. It reports a key as missing only after a
+//! [read barrier](keswick_raft::Reads::read_barrier).
 //!
 //! The layers below `cluster::keys` never see a plaintext key: not in the log, in Raft snapshots,
 //! on disk or between nodes.
 //!
-//! A *removed* key or version is deleted, but can be restored until it is *purged*. A removed key
-//! can also be *added* to the current key of the same name, which then decrypts its ciphertexts
-//! too.
-//!
-//! If a site (data center) is lost, a second site can *take over* the cluster. It may lack the
-//! newest keys until an operator *merges* the data of the lost site into it.
+//! After a [takeover](keswick_state_machine::Sites), the cluster may lack the newest keys until an
+//! operator [merges](keswick_state_machine::MergedKey) the data of the lost site into it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +67,8 @@ pub struct RaftKeyStore<R: Replica = RaftHandle> {
 /// Settings for the retention and automatic rotation of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyLifecycleSettings {
-    /// Number of hours for which a removed key can be restored. With 0, deletion is permanent.
+    /// Number of hours for which a [removed key](keswick_state_machine::RemovedKeyRecord) can be
+    /// restored. With 0, deletion is permanent.
     pub deleted_for: u32,
     /// Interval in hours at which new keys are rotated automatically. 0 disables rotation.
     pub rotate_every: u32,

@@ -1,12 +1,11 @@
-//! Background key maintenance. It advances the cluster clock, rotates keys that are due, purges
-//! expired removed keys, and records when keys were used.
+//! Background key maintenance. It advances the
+//! [cluster clock](keswick_state_machine::State::hours), rotates keys that are due, purges expired
+//! [removed keys](keswick_state_machine::RemovedKeyRecord), and records when keys were used.
 //!
-//! The cluster clock counts the hours that the cluster has been running. Each node times the
-//! current hour with its monotonic clock, starting when it saw that hour begin. An incorrect system
-//! time or a leader change can therefore never shorten an hour.
+//! Each node times the current hour with its monotonic clock, starting when it saw that hour begin.
+//! An incorrect system time or a leader change can therefore never shorten an hour.
 //!
-//! A *removed* key or version is deleted, but can be restored until it expires and is *purged*. The
-//! times of last use are not on the cluster clock: they are hours since the Unix epoch.
+//! The times of last use are not on the cluster clock: they are hours since the Unix epoch.
 
 use std::sync::Arc;
 #[cfg(debug_assertions)]

@@ -1,8 +1,4 @@
 //! Purges key versions, and checks with the members that a key or a version may be purged.
-//!
-//! A *removed* key or version can be restored until it is *purged*, which deletes it permanently. A
-//! removed key can also be *added* to the current key of the same name, which then decrypts its
-//! ciphertexts too.
 
 use keswick_base::cluster_error::ClusterError;
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -28,8 +24,9 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(|_| unavailable(ClusterError::Overloaded))
     }
 
-    /// Checks that no member can still encrypt with a removed key or version of `name`, before it
-    /// is purged. Each member must have applied the removal, or must have stopped serving keys.
+    /// Checks that no member can still encrypt with a
+    /// [removed key](keswick_state_machine::RemovedKeyRecord) or version of `name`, before it is
+    /// purged. Each member must have applied the removal, or must have stopped serving keys.
     ///
     /// # Errors
     ///

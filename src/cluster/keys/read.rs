@@ -1,8 +1,8 @@
 //! Reads and lists keys in this node's state, and decides when the node must catch up with the
 //! leader first.
 //!
-//! Catching up is a *read barrier*: it waits until this node has applied everything that the leader
-//! has committed. A node is *stale* if it has been out of contact with a quorum for too long.
+//! Catching up is a [read barrier](keswick_raft::Reads::read_barrier). A node is *stale* if it has
+//! been out of contact with a quorum for too long.
 
 use keswick_base::name::is_metadata_entry;
 use keswick_base::secret::SecretBytes;
@@ -40,8 +40,8 @@ impl<R: Replica> RaftKeyStore<R> {
         self.raft.read_barrier().await.map_err(unavailable)?;
         match (self.read_local(open)?, self.raft.duplicate_cluster_error()) {
             (Some(found), _) => Ok(found),
-            // The members in a second site (data center) have replaced those of a lost site. The
-            // lost site may have had the key, and its keys have not been merged in yet.
+            // The members in a second site have replaced those of a lost site. The lost site may
+            // have had the key, and its keys have not been merged in yet.
             (None, _) if self.raft.with_state(State::awaits_merge) => Err(awaits_merge()),
             // A second cluster with the same ID exists, and it may have the key.
             (None, Some(duplicate)) => Err(unavailable(duplicate)),

@@ -1,11 +1,5 @@
-//! Deletes keys, and lists, restores and purges removed keys.
-//!
-//! A removed key has been deleted, but can be restored until it is purged. Its name is free again,
-//! so one name can have a *current* key and several removed keys, each with its own ID.
-//!
-//! A removed key can't be restored under its name while a current key has that name. It can be
-//! *added* to the current key instead. It then is a part of that key, which decrypts the
-//! ciphertexts of both.
+//! Deletes keys, and lists, restores and purges
+//! [removed keys](keswick_state_machine::RemovedKeyRecord).
 
 use std::cmp::Reverse;
 
@@ -293,7 +287,8 @@ impl<R: Replica> RaftKeyStore<R> {
 }
 
 /// Checks that neither of two keys is a signing key, before the removed one is added to the current
-/// one. An added key can't sign, and verifiers may trust only its public key.
+/// one. An [added key](keswick_state_machine::RemovedStage::Added) can't sign, and verifiers may
+/// trust only its public key.
 fn check_both_encrypt(
     state: &State,
     name: &str,

@@ -3,9 +3,8 @@
 //! The first version of a key is stored in the key's own record, and each later version has a
 //! record of its own.
 //!
-//! A *removed* key is deleted, but can be restored until it is *purged*. It can also be *added* to
-//! the current key of the same name, which then decrypts its ciphertexts too. Such an *added key*
-//! has nothing to do with `VersionStage::Added`, the stage of a new version that only decrypts.
+//! An [added key](keswick_state_machine::RemovedStage::Added) has nothing to do with
+//! `VersionStage::Added`, the stage of a new version that only decrypts.
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::any_key::AnyVersion;
@@ -65,8 +64,9 @@ fn version_state(state: &State, stage: VersionStage) -> VersionState {
 }
 
 impl<R: Replica> RaftKeyStore<R> {
-    /// Decrypts the key `name` with all its versions, and the removed keys that were added to it.
-    /// Returns `None` if there is no such key.
+    /// Decrypts the key `name` with all its versions, and the
+    /// [removed keys](keswick_state_machine::RemovedKeyRecord) that were added to it. Returns
+    /// `None` if there is no such key.
     pub(crate) fn open_all_versions(
         &self,
         state: &State,

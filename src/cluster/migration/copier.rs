@@ -1,12 +1,11 @@
-//! Background task on the leader that copies keys during a migration.
+//! Background task on the leader that copies keys during a
+//! [migration](keswick_state_machine::Migration).
 //!
 //! Keys that were already copied are only compared, so a new leader continues where the previous
 //! one stopped.
 //!
-//! A migration moves the keys between the cluster and an external keystore. It copies them, and is
-//! *complete* once both have the same keys. The *cut-over* then switches to the new keystore,
-//! whereas a *roll-back* returns to the old one. The task also runs on the other nodes, where it
-//! only carries out the cut-overs that are requested there.
+//! The task also runs on the other nodes, where it only carries out the cut-overs that are
+//! requested there.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -141,8 +140,8 @@ impl<R: Replica> KeyCopier for ClusterKeyCopier<'_, R> {
 /// Runs one copy pass, and marks the migration complete if all keys match. One pass is enough,
 /// because all changes since `began_at` go to both keystores.
 ///
-/// Returns the delay before the next pass. Another pass is needed if the source's listing may still
-/// omit older keys.
+/// Returns the delay before the next pass. Another pass is needed if the source keystore's listing
+/// may still omit older keys.
 async fn copy_all<R: Replica>(
     store: &CoordinatedKeyStore<R>,
     progress: &CopyProgress,

@@ -1,8 +1,7 @@
 //! Switches a migration to the new keystore after a final comparison of all keys.
 //!
-//! A migration moves the keys either from an external keystore *into* the cluster, or *out of* the
-//! cluster. After a migration out of it, the cluster keeps its former keys for a while as *removed*
-//! keys, which an operator can still restore.
+//! After a migration out of the cluster, the cluster keeps its former keys for a while as
+//! [removed keys](keswick_state_machine::RemovedKeyRecord).
 //!
 //! The comparison can outlast the request timeout, so it runs in the background on the node that
 //! received the request. The request waits for the result as long as it can.
@@ -266,7 +265,8 @@ async fn compare<R: Replica>(
     };
     let comparison = compare_all(&copier, &progress.copying).await;
     if let Err(error) = comparison {
-        // Report an unreachable source as such, because `--force` overrides only that error.
+        // Report an unreachable source keystore as such, because `--force` overrides only that
+        // error.
         check_source(&copier.pair, migration).await?;
         return Err(to_cut_over_error(error));
     }
@@ -291,8 +291,8 @@ async fn compare<R: Replica>(
         .map_err(to_cut_over_error)
 }
 
-/// Fails if the source is the external keystore and it does not respond. A failure of the cluster
-/// as the source is ignored here, because `--force` must not override it.
+/// Fails if the source keystore is the external keystore and it does not respond. A failure of the
+/// cluster as the source is ignored here, because `--force` must not override it.
 async fn check_source<R: Replica>(
     pair: &MigrationPair<'_, R>,
     migration: Migration,

@@ -1,8 +1,9 @@
 //! Routes each request to the keystore that currently holds the keys, in a cluster that supports
 //! key migration.
 //!
-//! Before reporting a key as missing, the node catches up with the leader to confirm that the keys
-//! didn't move during the lookup. Catching up is called a *read barrier*.
+//! Before reporting a key as missing, the node runs a
+//! [read barrier](keswick_raft::Reads::read_barrier) to confirm that the keys didn't move during
+//! the lookup.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,5 @@
-//! This node's progress in a migration, which the operator's requests share with the background
-//! tasks.
-//!
-//! A migration copies all keys between an external keystore and the cluster. It ends with a
-//! *cut-over* to the new location, or with a *roll-back* to the old one.
+//! This node's progress in a [migration](keswick_state_machine::Migration), which the operator's
+//! requests share with the background tasks.
 
 use keswick_keystore::migration::{CopyProgress, CopyState};
 use keswick_state_machine::{KeyLocation, RequestId};

@@ -1,9 +1,9 @@
 //! Turns the cluster's copies of keys into removed keys, which an operator can restore for a while.
 //! A forced roll-back does that with the keys that it has not found in the external keystore.
 //!
-//! A copy can be changed only under a *claim*, the lock on its name. One log entry acquires the
-//! claim, removes the copy and releases the claim. A crash therefore leaves no claim behind, which
-//! only the external keystore could settle.
+//! A copy can be changed only under a [claim](keswick_state_machine::ClaimRecord) on its name. One
+//! log entry acquires the claim, removes the copy and releases the claim. A crash therefore leaves
+//! no claim behind, which only the external keystore could settle.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::BATCH_PROPOSALS_MAX;

@@ -3,9 +3,8 @@
 //! A running node has its root keys in memory, so the loss of their file would otherwise go
 //! unnoticed until the next restart, when it is too late.
 //!
-//! Root keys encrypt the cluster's data, and join secrets authenticate the nodes to each other. A
-//! root key may be stored wrapped (encrypted), so that an *auto-unseal service* must unwrap it at
-//! each start. Other tasks run the checks, and record their results here.
+//! A root key may be [wrapped](keswick_crypto::at_rest::WrappedRootKey), so that an unseal service
+//! must unwrap it at each start. Other tasks run the checks, and record their results here.
 
 use std::time::Duration;
 

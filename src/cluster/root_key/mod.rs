@@ -1,4 +1,4 @@
-//! The root key, which encrypts all records: its use, its rotation and its key shares.
+//! The [root key](keswick_crypto::at_rest::RootKey): its use, its rotation and its key shares.
 
 pub(crate) mod availability;
 pub(crate) mod records;

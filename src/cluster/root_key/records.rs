@@ -10,7 +10,8 @@ use crate::root_key::seals::{RecordSealer, SealError};
 /// Record type label used when encrypting keys.
 pub(crate) const KEY_KIND: &str = "key";
 
-/// Record type label used when encrypting the key value stored in a claim (key name lock).
+/// Record type label used when encrypting the key value stored in a
+/// [claim](keswick_state_machine::ClaimRecord).
 pub(crate) const CLAIM_KIND: &str = "claim";
 
 /// Record type label used when encrypting key versions other than the first. The version ID serves

@@ -1,6 +1,5 @@
-//! Rotates the root key while the cluster keeps serving. Every encrypted record is re-encrypted
-//! (*resealed*) with the new key. The old key is then no longer needed. Each record names its root
-//! key by the key's *epoch*, a sequence number.
+//! Rotates the root key while the cluster keeps serving. Every encrypted record is resealed
+//! (`keswick_state_machine::root_keys`) with the new key. The old key is then no longer needed.
 //!
 //! A rotation can be interrupted at any point. Both root keys stay in use as long as any record is
 //! encrypted with the old one, and the next attempt continues where this one stopped.
@@ -25,7 +24,7 @@ const RESEAL_ROUNDS_MAX: usize = 16;
 /// Result of a root key rotation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RootRotationResult {
-    /// Epoch (sequence number) of the new root key.
+    /// Epoch of the new root key.
     pub epoch: Epoch,
     /// ID of the new root key.
     pub key_id: RootKeyId,
@@ -409,8 +408,8 @@ fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Ba
     Ok((ops, None))
 }
 
-/// Builds a batch that re-encrypts the removed keys that use an older root key. A removed key has
-/// been deleted, but can still be restored. Several can share a name, so `key` is the ID of one.
+/// Builds a batch that re-encrypts the removed keys that use an older root key. Several can share a
+/// name, so `key` is the ID of one.
 fn removed_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
     let current = state
         .current_root()
@@ -476,10 +475,10 @@ fn removed_versions_batch(
     Ok((ops, None))
 }
 
-/// Builds a batch that re-encrypts the key values in claims that use an older root key.
+/// Builds a batch that re-encrypts the key values in [claims](keswick_state_machine::ClaimRecord)
+/// that use an older root key.
 ///
-/// A *claim* is an exclusive lock on a key name in an external keystore. It can hold the value of a
-/// key that is still to be written to that keystore.
+/// A claim can hold the value of a key that is still to be written to the external keystore.
 pub(crate) fn claims_batch(
     state: &State,
     seals: &RecordSealer,

@@ -1,9 +1,8 @@
 //! Encrypts records with the cluster's current root key, and decrypts them with any root key that
 //! this node has.
 //!
-//! To *seal* a record is to encrypt it, and to *open* it is to decrypt it. The cluster numbers its
-//! root keys in the order of their use. That number is the key's *epoch*, and each ciphertext names
-//! the epoch of its key.
+//! To seal a record is to encrypt it, and to *open a record* is to decrypt it. Each ciphertext
+//! names the [epoch](keswick_crypto::at_rest::Epoch) of its root key.
 
 use std::sync::Arc;
 
@@ -31,7 +30,7 @@ pub enum SealError {
     UnknownRootKey {
         /// ID of the missing root key.
         key_id: String,
-        /// Epoch (sequence number) of the root key.
+        /// Epoch of the root key.
         epoch: Epoch,
     },
     /// The configured root key has the right ID, but doesn't match the key check value stored in
@@ -42,11 +41,11 @@ pub enum SealError {
     WrongRootKey {
         /// ID of the root key.
         key_id: String,
-        /// Epoch (sequence number) of the root key.
+        /// Epoch of the root key.
         epoch: Epoch,
     },
-    /// The record refers to a root key epoch (sequence number) that the cluster doesn't know.
-    /// `None` means that no epoch could be read from the record.
+    /// The record refers to a root key epoch that the cluster doesn't know. `None` means that no
+    /// epoch could be read from the record.
     #[error(
         "a record is encrypted with epoch {0:?} of the root key, which is unknown to the cluster"
     )]

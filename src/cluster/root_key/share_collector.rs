@@ -1,8 +1,8 @@
-//! Collects the key shares that their holders enter, and reconstructs root keys from them.
+//! Collects the [key shares](keswick_crypto::at_rest::KeyShare) that their holders enter, and
+//! reconstructs root keys from them.
 //!
-//! A root key can be split into a *set* of shares, of which a minimum number (the *threshold*)
-//! reconstructs it. A starting node is *sealed* until it has its root keys: its startup is blocked,
-//! and clients get [`NodeSealed`].
+//! While a node is [sealed](keswick_base::phase::Phase::Sealed), its startup is blocked, and
+//! clients get [`NodeSealed`].
 //!
 //! Startup can also be blocked on disk space, or on a service that unwraps the root key. The
 //! collector records those reasons too, so that the same error reports them.
@@ -58,8 +58,8 @@ impl Default for KeyShareCollector {
 }
 
 impl KeyShareCollector {
-    /// Starts accepting shares for the root key `id`. Shares entered earlier are kept if the share
-    /// set hasn't changed.
+    /// Starts accepting shares for the root key `id`. Shares entered earlier are kept if the
+    /// [share set](keswick_crypto::at_rest::ShareSetMetadata) hasn't changed.
     pub fn accept_shares_of(&self, id: RootKeyId, set: &ShareSetMetadata) {
         let mut keys = self.keys();
         match keys.iter_mut().find(|key| key.id == id) {

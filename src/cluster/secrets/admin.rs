@@ -1,7 +1,8 @@
 //! Lists, restores and purges secrets for the admin.
 //!
-//! Clients can *remove* a whole secret, or *destroy* one version. The admin can restore both until
-//! they are purged. A version that is only *deleted* needs no admin: a client can undelete it.
+//! Clients can remove a whole secret, or destroy one version. The admin can restore both until they
+//! are purged. Unlike a *destroyed version*, a *deleted version* needs no admin: a client can
+//! undelete it.
 //!
 //! Secrets are stored like keys, so the types have other words for these states:
 //!
@@ -62,7 +63,7 @@ impl<R: Replica> SecretStore<R> {
         let prefix = &*StoredName::Secret(prefix).encode();
         // Each listing starts at the first record with `prefix`, or at `continue_at` on later
         // pages. Current secrets are stored under their names, such as `/m/a`. Removed secrets and
-        // versions are stored under *record names*, which have the form `~/m/a~.SUFFIX`.
+        // versions are stored under record names, which have the form `~/m/a~.SUFFIX`.
         let record_name_prefix = first_secret_id(prefix);
         let start = continue_at.max(&record_name_prefix);
 
@@ -110,10 +111,10 @@ impl<R: Replica> SecretStore<R> {
 
     /// Restores a removed secret, or turns a destroyed version into a deleted one.
     ///
-    /// After the loss of a site (data center), the cluster waits for that site's data. It rejects
-    /// other changes of secrets during that time, and clients get a retryable error instead of 404.
-    /// A restore is allowed, so that the admin can bring a secret back before any client sees it as
-    /// absent.
+    /// After the loss of a [site](keswick_state_machine::Sites), the cluster waits for that site's
+    /// data. It rejects other changes of secrets during that time, and clients get a retryable
+    /// error instead of 404. A restore is allowed, so that the admin can bring a secret back before
+    /// any client sees it as absent.
     ///
     /// # Errors
     ///

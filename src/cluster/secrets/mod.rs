@@ -2,12 +2,11 @@
 //!
 //! A storage system keeps its own encryption key in a secret. An outdated response could destroy
 //! that key in two ways. The storage system creates a new key if the secret seems to be absent. The
-//! storage system also writes back values that it has read. Every call therefore waits for a read
-//! barrier, until this node has applied everything that the leader has committed. Nothing is
-//! cached.
+//! storage system also writes back values that it has read. Every call therefore waits for a
+//! [read barrier](keswick_raft::Reads::read_barrier). Nothing is cached.
 //!
-//! A secret is stored like a key with versions, under a *stored name* that no key can have. Its
-//! path starts with a *mount*, the prefix under which the KV API serves it.
+//! A secret is stored like a key with versions, under a
+//! [stored name](keswick_base::stored_name::StoredName) that no key can have.
 
 mod admin;
 mod import;

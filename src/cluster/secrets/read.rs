@@ -173,8 +173,8 @@ pub(super) fn stage_of(
         .ok_or_else(|| unmerged_version(number))
 }
 
-/// Returns the retryable error for a gap in the versions of a secret. Only an unfinished snapshot
-/// merge leaves gaps, because it adds the highest version first.
+/// Returns the retryable error for a hole in the versions of a secret. Only an unfinished snapshot
+/// merge leaves holes, because it adds the highest version first.
 fn unmerged_version(number: u32) -> SecretError {
     let reason = format!(
         "version {number} of the secret awaits a merge; if 'kes cluster snapshot merge' was \

@@ -1,9 +1,7 @@
 //! The changes that clients make to secrets.
 //!
 //! Secrets are stored like keys, so the operations are named after keys. Their field `key` is the
-//! ID of the secret, which is the ID of the request that created it.
-//!
-//! A *removed* secret can be restored by the admin until it is *purged*.
+//! [key ID](keswick_state_machine::RequestId) of the secret.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Snapshots in a bucket. An object can't be renamed, so empty marker objects record the state of
-//! each snapshot.
+//! Snapshots in a bucket. An object can't be renamed, so empty *state objects* record the state of
+//! each snapshot. One of them records, for example, that the snapshot was read back and verified.
 //!
 //! ```text
 //! NAME              the snapshot
@@ -16,21 +16,21 @@ use keswick_keystore::bucket::{Bucket, ListedObject, ObjectEncryption, ObjectRea
 use keswick_wire::diagnosis::SnapshotState;
 use tokio::runtime::Handle;
 
-/// The states that a marker can record. If a snapshot has several markers, the one that comes first
-/// in this list applies.
+/// The states that a state object can record. If a snapshot has several state objects, the one that
+/// comes first in this list applies.
 const MARKED_STATES: [SnapshotState; 3] = [
     SnapshotState::LostKeys,
     SnapshotState::Unverified,
     SnapshotState::Verified,
 ];
 
-/// Returns the name of the marker object that records `state` for the snapshot `name`.
+/// Returns the name of the state object that records `state` for the snapshot `name`.
 pub fn snapshot_marker(name: &str, state: SnapshotState) -> String {
     format!("{name}.{}", state.name())
 }
 
-/// Lists the objects whose names start with `prefix`, each with the state that its markers record.
-/// The markers themselves are not listed, and an object without one is `NotReadBack`.
+/// Lists the objects whose names start with `prefix`, each with the state that its state objects
+/// record. The state objects themselves are not listed, and an object without one is `NotReadBack`.
 ///
 /// # Errors
 ///

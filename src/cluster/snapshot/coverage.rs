@@ -48,7 +48,6 @@ fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
         (name, record.request_id, state.encrypting_version(name)).hash(&mut hasher);
         hash_versions(state.version_records_of(name), &mut hasher);
 
-        // An added key is a removed key whose ciphertexts this key decrypts.
         for (id, added) in state.added_keys(name, record.request_id) {
             (id, added.provides_hmac_key()).hash(&mut hasher);
             hash_versions(state.removed_versions_of(name, id), &mut hasher);

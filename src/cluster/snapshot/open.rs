@@ -1,8 +1,7 @@
 //! Decrypts a snapshot file and validates it completely, before a restore changes anything.
 //!
-//! The decrypted content is an *image*: the serialized state of a cluster. A restore turns that
-//! state into a sequence of operations, which this module also builds. The validation applies the
-//! same operations to a scratch state.
+//! The decrypted content is an image. A restore turns its state into a sequence of operations,
+//! which this module also builds. The validation applies the same operations to a scratch state.
 
 use std::io::{self, Read};
 use std::iter::Peekable;
@@ -33,7 +32,7 @@ pub enum OpenSnapshotError {
     UnknownRootKey {
         /// ID of the missing root key.
         key_id: RootKeyId,
-        /// The root key's epoch (sequence number) in the original cluster.
+        /// The root key's [epoch](keswick_crypto::at_rest::Epoch) in the original cluster.
         epoch: Epoch,
     },
     /// Records in the snapshot need another root key, which is missing or wrong.
@@ -259,11 +258,11 @@ fn key_operations(snapshot: &State, restore_id: RestoreId) -> impl Iterator<Item
         .map(move |name| restore_keys(restore_id, name, snapshot.named_keys(name)))
 }
 
-/// Returns the operations that set the cluster clock, and end the restore if its result has the
-/// content digest `digest`.
+/// Returns the operations that set the [cluster clock](keswick_state_machine::State::hours), and
+/// end the restore if its result has the content digest `digest`.
 ///
-/// The cluster clock counts the hours that the cluster has been running. It is restored only if the
-/// snapshot has key versions, key settings or removed keys, whose deadlines refer to it.
+/// The clock is restored only if the snapshot has key versions, key settings or removed keys, whose
+/// deadlines refer to it.
 fn last_operations(snapshot: &State, restore_id: RestoreId, digest: Digest32) -> Vec<Op> {
     let hours = snapshot.needs_versions().then(|| Op::LoadHours {
         restore_id,
@@ -321,7 +320,6 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
     }
 
     for (deleted, versions, attributes) in removed.into_iter().map(RemovedKey::into_records) {
-        // The ID of a key is the ID of the request that created it.
         let key_id = deleted.key.request_id;
         ops.push(Op::LoadRemovedKey {
             restore_id,

@@ -4,10 +4,11 @@
 //! While the data is being written, the cluster responds with 503. An interrupted restore must be
 //! started over, which discards the partial data.
 //!
-//! A cluster also counts as empty if it has only an unused *clients key*. A new cluster creates
-//! that key by itself, to derive the credentials of AWS KMS clients. The restore replaces it.
+//! A cluster also counts as empty if it has only an unused
+//! [clients key](keswick_crypto::signing_secret). A new cluster creates that key by itself. The
+//! restore replaces it.
 //!
-//! A *merge* uses the same upload, but adds missing keys to a cluster that is in use.
+//! A [merge](keswick_state_machine::MergedKey) uses the same upload.
 
 mod aws_secret_records;
 pub(crate) mod differences;

@@ -1,17 +1,18 @@
 //! Decides when this node writes a scheduled snapshot file (`cluster.snapshots`).
 //!
-//! A *regular* file is due when no responding member has one that is younger than the interval.
-//! Members *announce* the time of their latest file to each other. The member whose own latest file
-//! is the oldest writes the next one, so members with separate directories take turns. A member
-//! that fails to write leaves its turn to the others for a while. Nothing is replicated: after a
-//! restart, the names of the files are all that a node needs.
+//! A [regular file](crate::snapshot::schedule::retention::FileKind) is due when no responding
+//! member has one that is younger than the interval. Members announce the time of their latest file
+//! to each other. The member whose own latest file is the oldest writes the next one, so members
+//! with separate directories take turns. A member that fails to write leaves its turn to the others
+//! for a while. Nothing is replicated: after a restart, the names of the files are all that a node
+//! needs.
 //!
 //! Between two regular files, the member with the newest one saves each change of what a restore
-//! loads in an *early* file. Early files count neither for the interval nor for `keep`, and members
+//! loads in an early file. Early files count neither for the interval nor for `keep`, and members
 //! don't announce them.
 //!
-//! The scheduler reads its newest file, the *covered file*, to learn which keys have a backup. It
-//! also looks for files of a *predecessor*: an earlier cluster whose keys this cluster lacks.
+//! The scheduler reads its newest file to learn which keys have a backup. It also looks for files
+//! of a [predecessor cluster](crate::snapshot::schedule::predecessor).
 
 mod bucket;
 mod directory;
@@ -102,7 +103,8 @@ struct PlannedFile {
     as_of: Duration,
 }
 
-/// What the scheduler has learned by reading its newest file.
+/// What the scheduler has learned by reading its newest verified file. That file is the *covered
+/// file*: the keys in it count as backed up.
 #[derive(Default)]
 struct CoveredFile {
     /// Path and size of the file, or `None` if no file has been read.

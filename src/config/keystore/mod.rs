@@ -41,8 +41,8 @@ pub enum KeystoreConfig {
     Azure(AzureConfig),
     /// Entrust KeyControl.
     Entrust(EntrustConfig),
-    /// Another KES server (the central server), which performs the key operations and never reveals
-    /// its keys.
+    /// A [central server](keswick_keystore::kes::KesStore), which performs the key operations and
+    /// never reveals its keys.
     Kes(KesConfig),
     /// Keys are stored in the cluster itself. Used if `cluster` is configured and `keystore` is
     /// empty.

@@ -19,8 +19,8 @@ const TEXT: KeyTextFormat = KeyTextFormat {
 #[error("invalid join secret: {0}")]
 pub struct JoinSecretError(#[from] KeyTextError);
 
-/// A random 256-bit secret that admits a node to a cluster. It can't decrypt stored data. Wiped on
-/// drop.
+/// A *join secret*: a random 256-bit secret that admits a node to a cluster. It can't decrypt
+/// stored data. Wiped on drop.
 #[derive(Clone)]
 pub struct JoinSecret(Key256);
 

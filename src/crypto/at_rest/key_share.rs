@@ -32,7 +32,7 @@ const TEXT: KeyTextFormat = KeyTextFormat {
 #[error("invalid key share: {0}")]
 pub struct KeyShareError(#[from] KeyTextError);
 
-/// One share of a root key. Wiped on drop.
+/// A *key share*: one part of a split root key, which its holder enters on a node. Wiped on drop.
 ///
 /// The text form is `kes:share:v1:` followed by unpadded base64url (RFC 4648, 5) of the root key
 /// ID, the share number, the share value (draft-mcgrew-tss-03) and a checksum. The checksum is the
@@ -104,7 +104,9 @@ impl KeyShare {
     }
 }
 
-/// Public metadata for a root key's shares: the threshold, and an identifying tag for each share.
+/// Public metadata for a *share set*, the shares from one split of a root key. It has the
+/// *threshold*, which is the number of shares that reconstruct the key, and an identifying tag for
+/// each share.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShareSetMetadata {
     threshold: u8,

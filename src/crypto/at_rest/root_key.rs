@@ -38,7 +38,7 @@ impl fmt::Display for RootKeyId {
     }
 }
 
-/// A random 256-bit key that encrypts all records of a cluster. Wiped on drop.
+/// A *root key*: a random 256-bit key that encrypts all records of a cluster. Wiped on drop.
 ///
 /// The text form is `kes:root:v1:` followed by unpadded base64url (RFC 4648, 5) of the key and the
 /// first four bytes of SHA-256("kes root key" ‖ key).

@@ -1,5 +1,5 @@
-//! Lets sealed nodes (nodes that wait for key shares) exchange the shares that they have received.
-//! The shares are encrypted, and only nodes that once had the root key can decrypt them.
+//! Lets [sealed nodes](keswick_base::phase::Phase::Sealed) exchange the shares that they have
+//! received. The shares are encrypted, and only nodes that once had the root key can decrypt them.
 
 use keswick_base::secret::Key256;
 use zeroize::Zeroizing;

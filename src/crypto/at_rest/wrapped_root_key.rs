@@ -21,8 +21,9 @@ pub const WRAPPED_KEY_PREFIX: &str = "kes:wrapped:v1:";
 )]
 pub struct InvalidWrappedKey;
 
-/// A root key that can be recovered by any one of several external services, from enough key
-/// shares, or both ways.
+/// A *wrapped* root key, which can be recovered by any one of several unseal services, from enough
+/// key shares, or both ways. An *unseal service* is an external service, such as a cloud KMS, that
+/// has encrypted the key, so that the node's disk needn't hold the plain key.
 ///
 /// The text form is `kes:wrapped:v1:`, the root key ID as 16 hexadecimal digits, and
 /// `:NAME=WRAPPED` for each service. `NAME` is the service's name in the configuration, and

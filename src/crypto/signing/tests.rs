@@ -101,8 +101,8 @@ fn only_auto_accepts_both_salt_lengths() {
     ));
 }
 
-/// A *new* version comes from a rotation, and other nodes may not have it yet. An *added* key is a
-/// copy of the key that was rotated separately, and that the merge of a snapshot has attached.
+/// A new version comes from a rotation, and other nodes may not have it yet. The added key is a
+/// copy that was rotated separately, and that the merge of a snapshot has attached.
 #[test]
 fn new_versions_and_added_keys_verify_but_do_not_sign() {
     let (key_type, options) = (SigningKeyType::Ed25519, SignatureOptions::default());

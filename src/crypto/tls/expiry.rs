@@ -2,10 +2,10 @@
 //!
 //! There are two levels of warning:
 //!
-//! * A certificate is *due* for replacement in the last tenth of its lifetime, but no earlier than
+//! * A certificate is *due for replacement* in the last tenth of its lifetime, but no earlier than
 //!   30 days before it expires (90 days for a CA). Programs that renew certificates act earlier
 //!   than that, so a due certificate needs an operator.
-//! * The expiry of a long-lived certificate is also *announced* 90 days ahead.
+//! * The expiry of a long-lived certificate is also announced by an *early notice* 90 days ahead.
 
 use std::cmp::Reverse;
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! Uses a key that has versions from Vault, by the rules of the transit API.
 //!
 //! Such a key begins with its *imported* versions, which have Vault's ciphertext format. Later
-//! rotations append versions in our own format. An *added* key is a removed key of the same name
-//! that was merged into this one, so that its ciphertexts can still be decrypted. A merge can
-//! also make the added key the *HMAC source*, which computes all HMACs instead of this key.
+//! rotations append versions in our own format. A merge can make an added key
+//! (`keswick_state_machine::RemovedStage::Added`) the HMAC source, which computes all HMACs instead
+//! of this key.
 
 use keswick_base::secret::SecretBytes;
 
@@ -110,7 +110,7 @@ impl VersionedKey {
 
         // Also try the combined fields, which include `context` even if this key ignores that
         // field. The other APIs encrypt that way. So do older releases that run as an edge server
-        // (a cache in front of the cluster).
+        // in front of the cluster.
         [self.bound_context(fields), fields.combined]
             .iter()
             .find_map(|context| key.open(ciphertext, context).ok())

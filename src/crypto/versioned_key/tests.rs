@@ -1,7 +1,7 @@
 //! Tests of keys with several versions.
 //!
 //! A ciphertext ends with a nonce. Version 1 uses a random nonce. Later versions replace it with a
-//! *version mark*: a fixed prefix, followed by the version number.
+//! [version mark](crate::version_mark).
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::Key256;
@@ -180,8 +180,8 @@ proptest! {
     }
 }
 
-/// Only the admin may use the *clients key*, from which the secrets of AWS KMS clients are derived.
-/// It is recognized by its creator.
+/// Only the admin may use the [clients key](crate::signing_secret). It is recognized by its
+/// creator.
 ///
 /// `add_removed` merges a deleted key into a key, optionally with a switch to the deleted key's
 /// HMAC key. `hmac_created_by` shows whose HMAC key is in use.

@@ -1,7 +1,8 @@
-//! Finds named admins, and the access that they have given to others.
+//! Finds [named admins](keswick_state_machine::AdminRecord), and the access that they have given to
+//! others.
 //!
-//! The *configured admin* is the identity in the setting `admin.identity`. It can add *named
-//! admins* to a cluster, each of which has its own API key and no policy.
+//! The [configured admin](keswick_access::authz::policy_set::PolicySet) can add named admins to a
+//! cluster, each of which has its own API key and no policy.
 
 use keswick_client::{Client, ClientError};
 use serde::Serialize;

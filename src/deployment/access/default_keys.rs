@@ -1,13 +1,12 @@
-//! Finds the default keys of object stores.
+//! Finds the [default keys](DefaultKeys) of object stores.
 //!
-//! MinIO encrypts its configuration with its default key. If it can't decrypt that at its start, it
-//! ignores `MINIO_KMS_AUTO_ENCRYPTION`, and may store new objects unencrypted. The key servers
-//! don't know which keys are default keys. `kes access grant` therefore records the name in a rule
-//! of the store's policy. Without such a rule, the name is guessed from the policy's key patterns.
+//! If MinIO can't decrypt its configuration with that key at its start, it ignores
+//! `MINIO_KMS_AUTO_ENCRYPTION`, and may store new objects unencrypted. The key servers don't know
+//! which keys are default keys. `kes access grant` therefore records the name in a rule of the
+//! store's policy. Without such a rule, the name is guessed from the policy's key patterns.
 //!
-//! In this file, a *store* is an object store, represented by its policy. A key is *protected* if
-//! the server refuses to remove it. A *gap* is the reason why a check is incomplete, such as a
-//! missing right or a timeout. A *grant* is one run of `kes access grant`.
+//! In this file, an object store is represented by its policy. A *protected key* is one that the
+//! server refuses to remove. A check can be skipped, such as for a missing right or a timeout.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,7 +52,8 @@ struct DependentStore<'a> {
     role: KeyRole,
 }
 
-/// What is known about the default keys of the object stores.
+/// What is known about the default keys of the object stores. The *default key* of an object store
+/// such as MinIO is the key with which it encrypts its own users and settings.
 pub struct DefaultKeys {
     /// Policies of the object stores.
     stores: Policies,
@@ -101,8 +101,8 @@ impl DefaultKeys {
     /// Looks up the protection of the keys `names`. Each result is stored in `protections` at once,
     /// so earlier results are kept even if this call fails or is cancelled.
     ///
-    /// Skips a key that the user may not describe, or whose request is refused, and returns that
-    /// gap at the end. Any other error ends the lookup at once.
+    /// Skips a key that the user may not describe, or whose request is refused, and returns the
+    /// reason at the end. Any other error ends the lookup at once.
     async fn look_up(&mut self, client: &Client, names: BTreeSet<String>) -> Result<(), Unchecked> {
         let check_right = |name: &String| self.stores.rights.require(routes::KEY_DESCRIBE, name);
         let mut gap = names.iter().find_map(|name| check_right(name).err());
@@ -162,7 +162,7 @@ impl DefaultKeys {
         let Some(gap) = self.gap_for(name) else {
             return false;
         };
-        // A command may check many keys, but reports a gap only once.
+        // A command may check many keys, but reports an incomplete check only once.
         let was_reported = self.has_reported_gap.replace(true);
         if !was_reported {
             notify(gap.notice("whether this affects the default key of an object store"));

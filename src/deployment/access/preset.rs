@@ -1,12 +1,9 @@
 //! The least-privilege policies of `kes access grant`.
 //!
-//! A *preset* is a template of rules. It is filled in with patterns of key names and of KV secrets.
-//! The server stores only the resulting rules, so this module also derives the preset and the
-//! patterns from a policy. A policy whose rules equal those of no preset is *custom*.
+//! The server stores only the resulting rules, so this module also derives the [`Preset`] and the
+//! patterns from a policy.
 //!
-//! "Secrets" are always KV secrets here. The *default key* is the key with which MinIO encrypts its
-//! own settings. A *sidecar* is a key server on the application's own host, which forwards its
-//! requests to the cluster.
+//! "Secrets" are always KV secrets here.
 
 use std::str::FromStr;
 
@@ -19,7 +16,8 @@ use keswick_wire::routes;
 
 use super::secrets;
 
-/// The route with which a sidecar checks the nodes. The preset `encrypt` may include it.
+/// The route with which a [sidecar](keswick_keystore::kes::KesStore) checks the nodes. The preset
+/// `encrypt` may include it.
 pub const SIDECAR_RULE: &str = routes::STATUS;
 
 /// The rules of [`Preset::Monitor`].
@@ -50,7 +48,9 @@ const NEWER_ENCRYPT_ROUTES: [&str; 2] = [routes::KEY_REWRAP, routes::KEY_DESCRIB
 /// The key with which RustFS checks the health of its key server.
 pub const RUSTFS_PROBE_KEY: &str = "rustfs-internal-kms-probe";
 
-/// The kind of application, which decides what it may do.
+/// A *preset*: the kind of application, which decides what it may do. Each preset is a template of
+/// rules, which is filled in with patterns of key names (`--keys`) and of KV secrets (`--kv`). A
+/// policy whose rules equal those of no preset is *custom*.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Preset {
     /// Encrypts, decrypts and rewraps with existing keys, and describes them.
@@ -313,8 +313,9 @@ pub fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
     }
 }
 
-/// Derives the name of an object store's default key from a key `pattern`, so that the name matches
-/// the pattern: `minio*` and `minio-*` both yield `minio-default`.
+/// Derives the name of an object store's [default key](crate::access::default_keys::DefaultKeys)
+/// from a key `pattern`, so that the name matches the pattern: `minio*` and `minio-*` both yield
+/// `minio-default`.
 pub fn default_key(pattern: &str) -> String {
     match pattern.strip_suffix('*') {
         None => pattern.to_owned(),

@@ -1,15 +1,11 @@
 //! Finds out who can use one key or secret, and for what.
 //!
 //! All requests go to one node, because the admin, login roles and some policies come from its
-//! configuration. What the user may not read becomes a *gap*: a note that the report is incomplete.
+//! configuration. What the user may not read becomes a skipped check, which the report notes.
 //!
-//! The *target* is the key or the KV secret that the user asks about. A key is *reserved* if the
+//! The target is the key or the KV secret that the user asks about. A key is *reserved* if the
 //! credentials of AWS KMS clients are derived from it. Only the configured admin may use such a
 //! key, whatever the policies allow.
-//!
-//! A *survey* has the reports of one node and of the members that it reaches, including their
-//! settings. A policy's rules for KV secrets are *inactive* if they are listed, but grant nothing
-//! until an admin writes the policy again.
 
 use keswick_access::authz::policy::Policy;
 use keswick_api::kes_routes;

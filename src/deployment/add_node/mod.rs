@@ -1,20 +1,16 @@
 //! `kes cluster add`: adds a node to a directory of `kes init`, and then to the running cluster.
 //!
 //! The command compares the directory with the cluster, writes the new node's files as a copy of
-//! those of a *model* node, waits until the operator has started the node, and joins it. Every step
+//! those of a *model node*, waits until the operator has started the node, and joins it. Every step
 //! can be repeated, so the node's files may already exist. Existing secrets are never replaced.
-//!
-//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
-//! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
-//! .rpm package decides its paths, and has no `home`.
 //!
 //! In addition to the files of each node, the directory has:
 //!
-//! * a *marker* in the folder of each node that was removed from the cluster,
+//! * a removal file in the folder of each node that was removed from the cluster,
 //! * [`Deployed`], which tracks what Ansible has installed, and flags a service as `is_new` until
 //!   it has joined,
-//! * the *authority*, which is the directory's own CA, and
-//! * the *lists*, which are the files that enumerate the nodes, such as `admin.env`.
+//! * the directory's [authority](crate::directory::certificates), and
+//! * the node lists.
 
 mod node_files;
 mod placement;

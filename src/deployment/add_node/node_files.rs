@@ -1,11 +1,9 @@
 //! Writes the files of the node that `kes cluster add` adds, as a copy of those of an existing
-//! *model* node, and adds the node to the directory's lists of members, servers and hosts.
+//! model node, and adds the node to the directory's lists of members, servers and hosts.
 //!
-//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
-//! the directory, whose path is its `home`. A service is installed on a host of its own, where its
-//! files are in [`SERVICE_HOME`]. The *authority* is the directory's own CA. [`Deployed`] is the
-//! directory's record of what Ansible has installed. It flags a service as `is_new` until that
-//! service has joined the cluster.
+//! The files of a [service node](crate::directory::layout::Layout) are in [`SERVICE_HOME`].
+//! [`Deployed`] is the directory's record of what Ansible has installed. It flags a service as
+//! `is_new` until that service has joined the cluster.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -203,8 +201,8 @@ fn aliases(node: &NodeConfig) -> Option<Vec<String>> {
 /// it in [`Deployed`].
 ///
 /// Returns whether clients need a new copy of `servers.crt`, the certificates that they trust. The
-/// certificate of a service is added to that file, unless an authority of this program is its
-/// issuer.
+/// certificate of a service is added to that file, unless an
+/// [authority](crate::directory::certificates) of this program is its issuer.
 pub(super) fn add_to_lists(
     args: &Request<'_>,
     config: &NodeConfig,

@@ -1,8 +1,6 @@
 //! Chooses the host, port and folder of the node that `kes cluster add` adds, and checks its site.
 //!
-//! The nodes of a directory are either all *local*, which means that they run on this machine from
-//! their folders in the directory, or all *services*, each installed on a host of its own. Only a
-//! local node has a `home`, the absolute path of its folder.
+//! Only a [local node](crate::directory::layout::Layout) has a `home`.
 
 use std::path::Path;
 
@@ -20,7 +18,7 @@ use crate::directory::refused;
 /// Returns the host, port and folder of the node `name`.
 ///
 /// `existing` is the configuration in the folder `name`, if there is one, and its placement is
-/// kept. Otherwise, the first of the directory's `nodes` is the *model* for the placement.
+/// kept. Otherwise, the first of the directory's `nodes` is the model node for the placement.
 pub(super) fn plan(
     name: &str,
     args: &Request<'_>,

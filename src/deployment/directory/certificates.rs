@@ -1,9 +1,9 @@
 //! The certificate authority, the trusted certificates and the nodes' key pairs in a directory of
 //! `kes init`.
 //!
-//! `kes init` creates an *authority*, a CA that signs the nodes' certificates. Clients trust the
-//! certificates in the directory's `servers.crt`. A *chain* is a server's certificate, followed by
-//! those of its issuers.
+//! `kes init` creates the *directory's authority*, a CA that signs the nodes' certificates. Clients
+//! trust the certificates in the directory's `servers.crt`. A *certificate chain* is a server's
+//! certificate, followed by those of its issuers.
 
 use std::panic::resume_unwind;
 use std::path::Path;

@@ -4,13 +4,12 @@
 //! A command refuses to run if it would spread a difference to the nodes, and `kes diagnose`
 //! reports all differences. Anything that can't be compared counts as equal.
 //!
-//! `kes init` writes one folder of files for each node. An operator may have several copies of that
-//! directory, and a change in one copy leaves the others outdated.
+//! An operator may have several copies of the directory, and a change in one copy leaves the others
+//! outdated.
 //!
-//! An *authority* is a CA that signs the nodes' certificates. The directory has the key of one
-//! authority, with which it signs, and lists the authorities that clients trust in `servers.crt`.
-//! An authority is *superseded* for a node whose certificate comes from a later authority, or from
-//! the operator's own CA. A *chain* is a node's certificate, followed by those of its issuers.
+//! The directory has the key of one [authority](crate::directory::certificates), with which it
+//! signs, and lists the authorities that clients trust in `servers.crt`. A node has a *superseded
+//! authority* if its certificate comes from a later authority, or from the operator's own CA.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -403,8 +402,8 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
     let is_member = status.member(&name).is_some();
 
     let mut differences = Vec::new();
-    // In a takeover, the nodes at one location continue the cluster, and exclude the members at a
-    // failed location. Don't report those members until the operator has ended the takeover.
+    // Don't report the members that a takeover has excluded until the operator has ended that
+    // takeover.
     if !is_member && !status.takeover_excluded.contains(&name) {
         differences.push((
             DifferenceKind::NotMember,

@@ -49,7 +49,7 @@ pub struct DeployedNode {
     /// Whether the node is being installed, and has not been seen in its intended role yet, which
     /// is voter unless `is_learner` is set.
     pub is_new: bool,
-    /// Whether a new node joins as a learner, which is a member without a vote.
+    /// Whether a new node joins as a learner.
     pub is_learner: bool,
     /// Whether a change of the host's files has begun, and the node is not known to use the new
     /// files yet.

@@ -1,7 +1,4 @@
 //! Addresses and paths of the nodes of a new cluster, and the text of their configuration files.
-//!
-//! The nodes are either all *local*, which means that they run on this machine from their folders
-//! in the directory, or all *services*, each installed from a package on its own host.
 
 use std::collections::HashSet;
 
@@ -33,6 +30,10 @@ pub struct PlannedNode {
 }
 
 /// What the operator has specified about the nodes of a new cluster.
+///
+/// The nodes are either all local or all services. A *local node* runs on this machine from its
+/// folder in the directory, whose absolute path is its *home*. A *service node* runs on a host of
+/// its own, where the .deb or .rpm package decides its paths, and has no home.
 pub struct Layout<'a> {
     /// Number of nodes on this machine.
     pub nodes: Option<u16>,

@@ -20,7 +20,7 @@ use super::{ADMIN_ENVIRONMENT, REMOVED_MARKER, inventory};
 use crate::DeploymentError;
 use crate::environment_file::with_server;
 
-/// Adds `node` to the lists of `directory`, and clears its mark as a removed member.
+/// Adds `node` to the lists of `directory`, and deletes its removal file, if it has one.
 pub fn add_to_lists(
     directory: &Path,
     node: &NodeConfig,

@@ -1,4 +1,6 @@
-//! The directory that `kes init` writes: the files of all nodes, and those of the admin.
+//! The *deployment directory*, which `kes init` writes on the operator's machine: a folder of files
+//! for each node, and the files of the admin. Its *node lists* are the files that enumerate the
+//! nodes, such as `admin.env`.
 //!
 //! A team has several copies of it, so a command must not assume that its copy is current. See
 //! [`comparison`].
@@ -42,7 +44,7 @@ pub const SERVICE_HOME: &str = "/etc/kes";
 /// restore needs an empty cluster.
 pub const POSTPONED_MARKER: &str = "#after-restore# ";
 
-/// Name of the file that marks the directory of a removed member.
+/// Name of the *removal file*, which marks the directory of a removed member.
 const REMOVED_MARKER: &str = ".removed";
 
 /// Returns the sorted directories of the nodes in `directory` that are, or are not, marked as

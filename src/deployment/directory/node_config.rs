@@ -1,8 +1,5 @@
 //! Reads and edits the configuration of a node in a directory of `kes init`. The environment
 //! variables and the files that the configuration refers to need not exist on this machine.
-//!
-//! A node runs either as a service on its own host, or on this machine. In the latter case, the
-//! folder from which it runs is its *home*.
 
 use std::path::{Path, PathBuf};
 

@@ -1,15 +1,14 @@
 //! Reads and writes the directory with the credentials of an application: its API key, its
-//! certificates, the files with its variables, and the configuration of its sidecar, which is a
-//! key server on the application's own host.
+//! certificates, the files with its variables, and the configuration of its
+//! [sidecar](keswick_keystore::kes::KesStore).
 //!
 //! Each directory belongs to one identity. If an application gets a further identity, the new
 //! directory *inherits* the settings of the first one, but none of its credentials.
 //!
-//! Functions that write files return their *changes*: one sentence for each, for the report of
+//! Functions that write files return their changes: one sentence for each, for the report of
 //! `kes access grant`.
 //!
-//! The variables are in `env` for a shell, and in `service.env` for a service. The *default key* is
-//! the key with which MinIO encrypts its own settings.
+//! The variables are in `env` for a shell, and in `service.env` for a service.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -634,7 +633,8 @@ fn endpoints(
         .map_err(|error| invalid(&error.to_string()))
 }
 
-/// Warns if the user's lines in `shell` override the servers or the default key of `file`.
+/// Warns if the user's lines in `shell` override the servers or the
+/// [default key](crate::access::default_keys::DefaultKeys) of `file`.
 fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>, notify: fn(Notice)) {
     let (_generated, appended) = shell.split();
     // `servers()` doesn't read Vault's variables, so an appended `VAULT_ADDR` needs its own check.

@@ -1,5 +1,6 @@
 //! The rules of a *grant*, which is one run of `kes access grant`. It gives an application a
-//! policy, and writes the credentials and settings of one of its identities into a directory.
+//! policy, and writes the credentials and settings of one of its identities into a *credentials
+//! directory*.
 //!
 //! [`wanted`] derives the rules, [`trust`] chooses the servers and certificates, and
 //! [`credentials`] writes the directory.

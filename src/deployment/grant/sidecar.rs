@@ -1,12 +1,8 @@
-//! The files of a sidecar: a key server on an application's host, which is no cluster member. It
-//! forwards the application's requests to the nodes of the cluster, with the application's
-//! identity.
+//! The files of a [sidecar](keswick_keystore::kes::KesStore), which is no cluster member.
 //!
 //! The sidecar's configuration has two parts. Each `kes access grant` generates the first part
 //! again from `sidecar.template`, and takes over only the address and the mounts of the transit
 //! API. The second part, after [`LAST_LINE`], belongs to the user and is kept as it is.
-//!
-//! A *mount* is a path under which a server offers Vault's transit API.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

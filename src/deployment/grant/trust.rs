@@ -6,9 +6,9 @@
 //! * If the application trusts A and B, but the admin only A, the application keeps B.
 //! * If the admin trusts A and B, but all servers use B, a new application gets only B.
 //!
-//! An authority such as A is *retired*: every server that responds presents a *chain* of
-//! certificates from a later authority, or from the operator's CA. Only the authorities that this
-//! program has *generated* are corrected, never the operator's CA.
+//! A is then a *retired authority*: every server that responds presents a certificate chain from a
+//! later authority, or from the operator's CA. Only the authorities that this program has
+//! *generated* are corrected, never the operator's CA.
 //!
 //! The *cluster directory* is `./kes-cluster`, which `kes init` has written.
 

@@ -7,12 +7,10 @@
 //!
 //! Each `kes access grant` writes the generated variables again. The first two files keep the lines
 //! that the user has added. In `env`, the generated commands come first, and are followed by
-//! MinIO's default key and by what the user has appended.
+//! MinIO's [default key](crate::access::default_keys::DefaultKeys) and by what the user has
+//! appended.
 //!
-//! The *default key* is the name of the key with which MinIO encrypts its own settings. A *sidecar*
-//! is a key server on the application's own host, which forwards its requests to the cluster.
-//!
-//! The files of a further identity of an application are *inherited*: they start as copies of the
+//! The files of a further identity of an application are inherited: they start as copies of the
 //! first identity's files, without its credentials.
 
 use std::collections::BTreeSet;
@@ -106,7 +104,7 @@ impl VariableFiles {
     /// Drops the AWS credentials of the `former` identity from the files. If `former` is `None`,
     /// drops the credentials of any identity. Returns the names of the changed files.
     pub(super) fn drop_aws_credentials(&mut self, former: Option<&Identity>) -> Vec<&'static str> {
-        // The AWS access key ID of a client is its identity, which is the hash of its public key.
+        // The AWS access key ID of a client is its identity.
         let is_former = |word: &str| {
             let identity = Identity::from_user_input(word);
             match former {

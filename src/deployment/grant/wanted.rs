@@ -1,16 +1,9 @@
-//! Derives an application's rules and default key from the flags, its policy and its files.
+//! Derives an application's rules and [default key](crate::access::default_keys::DefaultKeys) from
+//! the flags, its policy and its files.
 //!
-//! The *files* are those that an earlier `kes access grant` has written for the application. They
-//! set its environment variables, which differ between MinIO and other clients. A flag overrides
-//! what the application has, and everything without a flag is kept.
-//!
-//! A *preset* is a template of rules. It is filled in with patterns of key names (`--keys`) and of
-//! KV secrets (`--kv`). A policy whose rules equal those of no preset is *custom*. The *default
-//! key* is the key with which MinIO encrypts its own settings.
-//!
-//! A policy's rules for KV secrets are *inactive* if they are listed, but grant nothing until an
-//! admin writes the policy again. A *sidecar* is a key server on the application's own host, which
-//! forwards its requests to the cluster.
+//! The application's files are those that an earlier `kes access grant` has written. They set its
+//! environment variables, which differ between MinIO and other clients. A flag overrides what the
+//! application has, and everything without a flag is kept.
 
 use keswick_access::authz::policy::Policy;
 use keswick_wire::kv::SECRET_RIGHTS_PATH;
@@ -26,8 +19,9 @@ use crate::access::{default_keys, secrets};
 
 /// What the application has after the command.
 pub struct Wanted {
-    /// The preset of the rules. If `is_custom` is set, no preset has produced the rules, and this
-    /// is only the one that fits the files: `object-store` for those of MinIO, otherwise `encrypt`.
+    /// The [preset](crate::access::preset::Preset) of the rules. If `is_custom` is set, no preset
+    /// has produced the rules, and this is only the one that fits the files: `object-store` for
+    /// those of MinIO, otherwise `encrypt`.
     pub preset: Preset,
     /// The rules of the policy.
     pub rules: WritePolicyRequest,
@@ -172,8 +166,8 @@ impl Wanted {
         Policy::new(self.rules.allow.0.clone(), self.rules.deny.0.clone()).allows(path)
     }
 
-    /// Adds the rule that a sidecar needs, or returns a usage error if none can serve the
-    /// application.
+    /// Adds the rule that a [sidecar](keswick_keystore::kes::KesStore) needs, or returns a usage
+    /// error if none can serve the application.
     pub fn add_sidecar(&mut self) -> Result<(), &'static str> {
         let has_secrets = self
             .rules

@@ -4,13 +4,6 @@
 //!
 //! Each new node gets the configuration of one former node, adapted to its paths and addresses.
 //! [`NewDirectory`] collects all files in memory, and writes them at the end.
-//!
-//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
-//! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
-//! .rpm package decides its paths, and has no `home`.
-//!
-//! The *authority* is the directory's own CA, which signs the certificates of the nodes. Clients
-//! trust the certificates in `servers.crt`.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -210,8 +203,8 @@ fn allow_empty_start(config: &mut NodeConfig) -> Result<(), DeploymentError> {
     config.comment_out("cluster.id", "# ")?;
     // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
     config.comment_out("cluster.site", "# ")?;
-    // These sections make a node create keys at its start. The operator removes the marker after
-    // the restore.
+    // These sections make a node create keys at its start. The operator removes the comment prefix
+    // after the restore.
     config.comment_out("keys", POSTPONED_MARKER)?;
     config.comment_out("aws_kms", POSTPONED_MARKER)?;
     Ok(())
@@ -391,7 +384,8 @@ impl NewDirectory<'_> {
     /// Returns the private key and the certificate chain for `node`. The former certificate is in
     /// the folder of `config`, and the first matching case applies:
     ///
-    /// 1. The authority has signed the former certificate: it signs a new one.
+    /// 1. The [authority](crate::directory::certificates) has signed the former certificate: it
+    ///    signs a new one.
     /// 2. Clients accept the former certificate for the new host: the former key pair is kept.
     /// 3. The former certificate is from the operator's CA, or there is no authority: the node gets
     ///    a self-signed certificate.

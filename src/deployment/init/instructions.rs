@@ -125,8 +125,8 @@ pub(super) fn restore_instructions(
         Some(_) => "",
         None => "\n   Copy and install the files again, and delete the copies. Then:\n\n",
     };
-    // Settings that create keys were commented out with the marker, because a restore needs an
-    // empty cluster. The last step removes the marker.
+    // Settings that create keys were commented out with a prefix, because a restore needs an empty
+    // cluster. The last step removes that prefix.
     let last_step = if *has_postponed_settings {
         &format!(
             "\n5. Enable the sections 'keys' and 'aws_kms' again, which would have hindered the \

@@ -1,14 +1,8 @@
-//! `kes init`: writes everything that a new cluster needs into one directory.
+//! `kes init`: writes everything that a new cluster needs into one
+//! [deployment directory](crate::directory).
 //!
-//! A node is either *local* or a *service*. A local node runs on this machine from its folder in
-//! the directory, whose path is its `home`. A service runs on a host of its own, where the .deb or
-//! .rpm package decides its paths, and has no `home`. All nodes of a directory are of the same
-//! kind.
-//!
-//! The *root key* encrypts all keys and snapshots of the cluster. The *authority* is the
-//! directory's own CA, which signs the certificates of the nodes. With `--from` or `--snapshot`,
-//! the directory is prepared for a *restore*: its cluster starts empty, and then gets the snapshot
-//! of a lost cluster.
+//! With `--from` or `--snapshot`, the directory is prepared for a restore: its cluster starts
+//! empty, and then gets the snapshot of a lost cluster.
 
 mod from_directory;
 pub(crate) mod instructions;
@@ -48,7 +42,8 @@ use crate::environment_file::{
 use crate::notice::{warn_all, with_warnings};
 use crate::unchecked::Notice;
 
-/// End of the instructions for a directory that reuses a root key, but nothing else.
+/// End of the instructions for a directory that reuses a
+/// [root key](keswick_crypto::at_rest::RootKey), but nothing else.
 const NEW_CREDENTIALS_NOTE: &str = "\nThe admin and the certificates are new, so existing \
                                     clients reject this cluster. To keep them, use '--from' \
                                     instead.\n";

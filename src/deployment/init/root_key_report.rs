@@ -1,9 +1,10 @@
 //! Tells the operator what opens the root keys of newly written nodes, and what these nodes still
 //! need to start.
 //!
-//! A root key can be in its file in plain form, *wrapped* by external services, or split into
-//! *shares* that people hold. To open a wrapped key, a node needs one of its services in the
-//! section `cluster.root_key.unseal` of its configuration.
+//! A root key can be in its file in plain form, [wrapped](keswick_crypto::at_rest::WrappedRootKey)
+//! by external services, or split into [key shares](keswick_crypto::at_rest::KeyShare). To open a
+//! wrapped key, a node needs one of its services in the section `cluster.root_key.unseal` of its
+//! configuration.
 
 use std::path::Path;
 

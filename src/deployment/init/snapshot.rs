@@ -1,8 +1,9 @@
 //! `kes init --snapshot`: checks the snapshot of a restore, and records it for the Ansible playbook
 //! that restores it.
 //!
-//! A snapshot is encrypted with a *root key* of the lost cluster. If that key was rotated, the
-//! snapshot may also need former root keys, which are then added to the nodes' root key files.
+//! A snapshot is encrypted with a [root key](keswick_crypto::at_rest::RootKey) of the lost cluster.
+//! If that key was rotated, the snapshot may also need former root keys, which are then added to
+//! the nodes' root key files.
 
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,7 @@
 //! Checks that the nodes can still reach each other, and clients the nodes, with the new files.
 //!
-//! Nodes authenticate each other with *join secrets*, which are compared here by their IDs.
+//! Nodes authenticate each other with [join secrets](keswick_crypto::at_rest::JoinSecret), which
+//! are compared here by their IDs.
 
 use std::path::Path;
 use std::slice;

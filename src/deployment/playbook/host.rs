@@ -1,7 +1,7 @@
-//! Compares the files on one host with those of its node in the directory. Also parses the output
-//! of the Ansible role's script `inspect.sh`, and encodes the input of its script `write.sh`.
+//! Compares the files on one host with those of its node in the
+//! [deployment directory](crate::directory). Also parses the output of the Ansible role's script
+//! `inspect.sh`, and encodes the input of its script `write.sh`.
 //!
-//! The *directory* is the operator's deployment directory, with a folder of files for each node.
 //! Three states of each file are compared: *installed* on the host, *wanted* by the directory, and
 //! *recorded* when this directory last deployed it.
 //!
@@ -161,8 +161,8 @@ impl<'a> Host<'a> {
     }
 
     /// Notes in `record` that each file may now be the installed or the wanted one, so that an
-    /// interrupted deployment causes no conflict. Also marks a change as unfinished, and clears the
-    /// mark of a removed member. The caller saves the record.
+    /// interrupted deployment causes no conflict. Also marks a change as unfinished, and deletes
+    /// the removal file of a former member. The caller saves the record.
     pub(super) fn begin_changes(&mut self) {
         self.record.is_unfinished |= !self.changes().is_empty();
         self.record.was_removed = false;

@@ -1,9 +1,5 @@
 //! Queries the nodes on behalf of an Ansible playbook, and records the results: which files a node
 //! uses, and the ID of the cluster.
-//!
-//! The *directory* is the operator's deployment directory from `kes init --hosts`. It has a folder
-//! with the configuration of each node, which the playbooks copy to the node's host. A *dead* host
-//! is one that the operator has excluded from the run of the playbook.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,7 +22,7 @@ use crate::directory::running_cluster::{
 /// Timeout for the report of a node, which also waits for the other members.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The nodes that are configured in a deployment directory.
+/// The nodes that are configured in a [deployment directory](crate::directory).
 pub struct Nodes<'a> {
     /// Path of the directory.
     pub directory: &'a Path,
@@ -65,8 +61,8 @@ impl Nodes<'_> {
     /// Returns whether `node` itself reports that it serves no key and holds no entered key share,
     /// so that a restart loses nothing. Returns `false` if that is unknown.
     ///
-    /// Key shares are the parts of a split root key, which their holders must enter again after a
-    /// restart.
+    /// A restart loses the [key shares](keswick_crypto::at_rest::KeyShare), so their holders must
+    /// enter them again.
     pub async fn serves_nothing(&self, node: &NodeConfig) -> bool {
         let Some(split_keys) = count_split_keys(node) else {
             return false;

@@ -4,15 +4,10 @@
 //! The playbook sends what it has found on the hosts. [`run`] adds the state of the cluster, and
 //! [`decide`] runs the checks and builds the [`Plan`].
 //!
-//! The *directory* is the operator's deployment directory from `kes init --hosts`. It has the files
-//! for each host, and records which of them it has deployed. A host's `wanted` files are those
-//! that it will have after the plan has been carried out.
+//! The [deployment directory](crate::directory) records which files it has deployed to each host. A
+//! host's `wanted` files are those that it will have after the plan has been carried out.
 //!
-//! A *conflict* is a file on a host that would be overwritten, although the directory has not
-//! deployed it. The operator resolves conflicts with the Ansible variable `kes_keep`: `hosts`
-//! copies the hosts' files into the directory, and `directory` overwrites them.
-//!
-//! A *dead* host is one that the operator has named in `kes_dead_hosts`, and that the playbook
+//! A *dead host* is one that the operator has named in `kes_dead_hosts`, and that the playbook
 //! leaves out.
 
 mod conflicts;

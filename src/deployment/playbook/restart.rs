@@ -3,8 +3,8 @@
 //! A restart is harmless if the other members are healthy, or if the node serves nothing anyway.
 //! Otherwise it needs the operator's consent. It is always refused if it would cost the quorum.
 //!
-//! *Key shares* are the parts of a split root key. A restart loses the shares that their holders
-//! have entered, so a node that holds any doesn't count as serving nothing.
+//! A restart loses the [key shares](keswick_crypto::at_rest::KeyShare) that their holders have
+//! entered, so a node that holds any doesn't count as serving nothing.
 
 use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;

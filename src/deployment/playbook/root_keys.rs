@@ -1,13 +1,12 @@
 //! Checks changes of the hosts' root key files, and derives the files of a rotation.
 //!
-//! A root key file has one key per line, either plain or *protected* by an unseal service or by key
-//! shares. The *active* key is the one that encrypts the cluster's data. A rotation adds the new
-//! key, moves it to the first line, and then drops the former key: see [`RotationStage`]. The
-//! Ansible *playbook* `rotate-root-key.yml` takes all hosts through these stages.
+//! A root key file has one key per line, either plain or protected by an unseal service or by key
+//! shares. A rotation adds the new key, moves it to the first line, and then drops the former key:
+//! see [`RotationStage`]. The Ansible playbook `rotate-root-key.yml` takes all hosts through these
+//! stages.
 //!
-//! The *directory* is the operator's copy of the hosts' files. A [`Host`] has three sets of files:
-//! `installed` are on the host now, `wanted` are those that it should get, and `record` lists those
-//! that the directory has deployed earlier.
+//! A [`Host`] has three sets of files: `installed` are on the host now, `wanted` are those that it
+//! should get, and `record` lists those that the directory has deployed earlier.
 
 use std::path::Path;
 

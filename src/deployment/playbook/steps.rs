@@ -2,11 +2,10 @@
 //!
 //! `kes cluster deploy-step` runs one step, and prints the string that the step returns. The
 //! playbook chooses its next task by that output. Once a node is known to use its new files, the
-//! step records that in the deployment directory with `Nodes::confirm`.
+//! step records that in the [deployment directory](crate::directory) with `Nodes::confirm`.
 //!
-//! The playbooks are run by Ansible. The *deployment directory* is written by `kes init`, and has
-//! the files of each node. A host is *dead* if the operator has named it as such, and the steps
-//! don't wait for its node.
+//! The playbooks are run by Ansible. The steps don't wait for the node of a
+//! [dead host](crate::playbook::plan).
 
 use std::time::Duration;
 

@@ -4,9 +4,9 @@
 //! what they trusted before. Each step has its own flag, so that a repeated command never starts
 //! the next one.
 //!
-//! Between the first two steps, the new authority is the *next* one, and has a file of its own. The
-//! *file for clients* is `servers.crt`. It lists the certificates that clients trust, to which each
-//! new authority is appended.
+//! Between the first two steps, the new authority is the *next authority*, and has a file of its
+//! own. The *file for clients* is `servers.crt`. It lists the certificates that clients trust, to
+//! which each new authority is appended.
 //!
 //! The flags of the steps are `--new-authority`, `--switch` and `--drop-old`. Each step returns the
 //! instructions for the user.

@@ -1,13 +1,12 @@
 //! `kes cert renew`: renews the certificates of the nodes in a directory of `kes init`, or replaces
-//! their authority.
+//! their [authority](crate::directory::certificates).
 //!
-//! The *authority* is the directory's own CA, which signs the certificates of the nodes. Clients
-//! trust the certificates in `servers.crt`. The command first checks that the running nodes present
-//! certificates from this directory, and then performs the step that the flags select.
+//! Clients trust the certificates in `servers.crt`. The command first checks that the running nodes
+//! present certificates from this directory, and then performs the step that the flags select.
 //!
 //! Without a flag, the current authority signs new certificates. Replacing it takes three steps,
-//! which are in the module `authority`: `--new-authority` creates the *next* authority and adds it
-//! to `servers.crt`, `--switch` renews the nodes with it, and `--drop-old` removes the former
+//! which are in the module `authority`: `--new-authority` creates the next authority and adds it to
+//! `servers.crt`, `--switch` renews the nodes with it, and `--drop-old` removes the former
 //! certificates from `servers.crt`. `--cancel` undoes the first step.
 //!
 //! The certificate of a former authority is *outdated* while it is still in `servers.crt`, and

@@ -1,8 +1,7 @@
 //! Reads the certificates of each node, and checks that `kes cert renew` may replace them.
 //!
 //! The command only replaces certificates that come from the directory of `kes init`, and never
-//! those of the operator's own CA. The *authority* is the directory's CA. A former authority is
-//! *dropped* once it was removed from `servers.crt`, the certificates that clients trust.
+//! those of the operator's own CA.
 
 use keswick_crypto::tls::authority::has_keswick_issuer;
 

@@ -1,8 +1,4 @@
 //! Gives the nodes new certificates, and says how to install them.
-//!
-//! The *authority* is the CA of the directory of `kes init`, and signs the certificates. The *next*
-//! authority waits to replace it. A former authority is *outdated* while it is still in
-//! `servers.crt`, the certificates that clients trust, and *dropped* afterwards.
 
 use std::slice;
 
@@ -27,7 +23,8 @@ use crate::unchecked::Notice;
 /// Why the certificates of the nodes are renewed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Renewal {
-    /// Every node gets a new certificate from the authority that it uses already.
+    /// Every node gets a new certificate from the [authority](crate::directory::certificates) that
+    /// it uses already.
     Routine,
     /// The nodes move to a new authority. Those that have its certificate already are skipped.
     Switch,

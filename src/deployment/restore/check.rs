@@ -124,8 +124,8 @@ impl Check<'_> {
             return Ok(state);
         }
 
-        // `fit` has not opened the snapshot, usually because a root key is wrapped (encrypted), and
-        // must be unwrapped first.
+        // `fit` has not opened the snapshot, usually because a root key is wrapped, and must be
+        // unwrapped first.
         let unwrapping = async {
             let file = RootKeyFile::parse(
                 "the archived root key",

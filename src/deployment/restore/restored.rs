@@ -146,8 +146,8 @@ fn time_of(path: &Path, modified: Option<i64>) -> Option<i64> {
 
 /// Queries all nodes for the snapshot files that they had before the restore began at `start`.
 async fn earlier_files(client: &Client, start: Instant) -> EarlierFiles {
-    // A survey is a server's diagnostic report; `false` leaves out the files of a support bundle.
-    // `Observations` takes each survey with the address of its server, which is not needed here.
+    // `false` leaves out the files of a support bundle. `Observations` takes each survey with the
+    // address of its server, which is not needed here.
     let responses = client
         .survey_all(false)
         .await

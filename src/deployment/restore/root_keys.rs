@@ -1,10 +1,9 @@
 //! Finds the root keys that decrypt a snapshot. `kes backup --check` and `kes init --from` share
 //! this code, so that the check predicts the restore.
 //!
-//! The keys come from the *kept directory*: the output of `kes init`, which the operator has kept.
-//! It has a folder with the files of each node, and an archive of former root keys. A root key file
-//! has one key per line. A key is either *plain*, or *wrapped*, which means that it is itself
-//! encrypted and must be unwrapped before use.
+//! The keys come from the kept directory (`init::from_directory`). It has a folder with the files
+//! of each node, and an archive of former root keys. A root key file has one key per line. A
+//! [wrapped](keswick_crypto::at_rest::WrappedRootKey) key must be unwrapped before use.
 
 use std::error::Error;
 use std::fs::File;

@@ -1,8 +1,6 @@
 //! Tests of reads and health checks while one of several addresses is silent or slow.
 //!
-//! A *hedge* is a copy of a read that goes to the next address when the response is overdue. The
-//! delay before a hedge grows with the response time of successful reads. An address is *silent* if
-//! it keeps requests waiting and never responds.
+//! The delay before a hedge grows with the response time of successful reads.
 
 use std::time::Duration;
 

@@ -1,12 +1,9 @@
 //! Reads the records of changes to the AWS secrets, and notices records that are damaged or lost.
 //!
-//! The secret of each AWS KMS client is derived from the *clients key* (`aws_kms.clients_key`) and
-//! a *salt*, so a new salt replaces all secrets.
-//!
-//! Each change of the salts is stored in a numbered *record*, which is a key whose creator field
-//! holds the salts. If the clients key is `k`, the records are `k--aws-secrets-1`,
-//! `k--aws-secrets-2` and so on. A *search* reads these names in order. A record is *lost* if it is
-//! absent although this server has seen it.
+//! Each change of the salts is stored in an [AWS secret record](keswick_crypto::aws_secret_record).
+//! If the [clients key](keswick_crypto::signing_secret) is `k`, the records are `k--aws-secrets-1`,
+//! `k--aws-secrets-2` and so on. A record search reads these names in order. A record is *lost* if
+//! it is absent although this server has seen it.
 
 use std::sync::atomic::Ordering;
 

@@ -1,12 +1,12 @@
 //! Protects the records of changes to the AWS secrets. Without a record, revoked secrets would work
 //! again.
 //!
-//! The *AWS secrets* are the secret access keys of AWS KMS clients. They are derived from the
-//! *clients key* (`aws_kms.clients_key`) and a salt, so a new salt replaces them all. Each change
-//! stores the salts in a new, numbered *record*, and the record with the highest number applies.
+//! Of the [AWS secret records](keswick_crypto::aws_secret_record), the one with the highest number
+//! applies.
 //!
-//! A record is a key whose name is that of the clients key plus the number. Clients could therefore
-//! reach it with ordinary key requests, which this module rejects.
+//! A record is a key whose name is that of the [clients key](keswick_crypto::signing_secret) plus
+//! the number. Clients could therefore reach it with ordinary key requests, which this module
+//! rejects.
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
@@ -96,7 +96,7 @@ impl Keys {
         }
     }
 
-    /// Returns whether a record, possibly a damaged one, follows `number` before the next gap.
+    /// Returns whether a record, possibly a damaged one, follows `number` before the next hole.
     async fn has_record_after(&self, clients_key: &str, number: u32) -> Result<bool, KeyError> {
         for later_number in number + 1..=super::RECORDS_MAX {
             match self.read_entry(&name_of(clients_key, later_number)).await? {

@@ -6,8 +6,7 @@
 //! Three timers follow the settings in `cache.expiry`: `Any` evicts all keys, `Unused` evicts the
 //! keys that were not used recently, and `Offline` evicts all keys during a keystore outage. If an
 //! offline expiry is set, the first two timers evict nothing during an outage, because the keys
-//! could not be loaded again. A *sweep* is one such eviction, and a *probe* is a test of whether
-//! the keystore serves requests.
+//! could not be loaded again. A *sweep* is one such eviction.
 
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,

@@ -1,10 +1,9 @@
 //! The public interface of the key cache.
 //!
-//! [`KeyCache`] serves hits from a lock-free map, and loads missing keys through the gateway (see
-//! [`loads`]). Each cached key has the *generation* of the keystore that it came from, and is no
+//! [`KeyCache`] serves hits from a lock-free map, and loads missing keys through the
+//! [gateway](crate::gateway::KeystoreHandle) (see [`loads`]). Each cached key has the
+//! [keystore generation](crate::gateway::KeystoreHandle::generation) that it came from, and is no
 //! longer served once the gateway starts a new generation, as when the keystore is replaced.
-//!
-//! The *gateway* is the handle through which this server makes all keystore calls.
 
 mod failed_deletions;
 mod loads;

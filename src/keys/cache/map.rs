@@ -7,8 +7,8 @@
 //! it, and normally in batches. Writers call `guard.flush()`, so that removed keys are wiped from
 //! memory as soon as possible.
 //!
-//! Each key has the *generation* of the keystore that it came from. The generation changes when the
-//! keystore is replaced, and keys of an earlier generation count as missing.
+//! Each key has the [keystore generation](crate::gateway::KeystoreHandle::generation) that it came
+//! from. Keys of an earlier generation count as missing.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -319,7 +319,7 @@ mod tests {
             map.insert(name, entry(0));
         }
 
-        // New keys count as used, so the first round only clears those marks. In the second round,
+        // New keys count as used, so the first round only clears those flags. In the second round,
         // `has` marks "a" and "b" again, so another key is evicted.
         for _ in 0..2 {
             map.insert("e", entry(0));

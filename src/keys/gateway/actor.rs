@@ -1,10 +1,6 @@
-//! The actor that replaces the keystore and probes its status.
+//! The actor that replaces the keystore and runs its [status probes](crate::gateway::StoreStatus).
 //!
 //! Ordinary keystore calls bypass this actor and never wait for it.
-//!
-//! The *gateway* ([`KeystoreHandle`]) is the handle through which this server makes all keystore
-//! calls. A *probe* is a status request to the keystore, whose result decides whether the keystore
-//! counts as online or offline.
 
 use std::time::Duration;
 
@@ -37,7 +33,8 @@ pub struct GatewayActor {
 }
 
 impl GatewayActor {
-    /// Creates the actor for `gateway`. A gateway must have only one actor.
+    /// Creates the actor for `gateway`. A [gateway](crate::gateway::KeystoreHandle) must have only
+    /// one actor.
     pub fn new(gateway: KeystoreHandle, exit_guard: ActorExitGuard) -> Self {
         Self {
             gateway,

@@ -194,8 +194,7 @@ impl KeystoreHandle {
         self.store().central().cloned()
     }
 
-    /// Returns whether this server is a sidecar: it runs beside one application, and forwards
-    /// requests to a central KES server with that application's rights.
+    /// Returns whether this server is a [sidecar](keswick_keystore::kes::KesStore).
     pub fn is_sidecar(&self) -> bool {
         self.store().central().is_some_and(KesStore::is_sidecar)
     }

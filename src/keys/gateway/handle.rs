@@ -1,9 +1,4 @@
 //! Holds the keystore in use, replaces it, and tracks whether it is online.
-//!
-//! The *gateway* ([`KeystoreHandle`]) is the handle through which this server makes all keystore
-//! calls. A *probe* is a status request that decides whether the keystore counts as online. The
-//! *generation* is a counter that each cached key stores, so increasing it invalidates all cached
-//! keys at once.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -28,7 +23,8 @@ use super::health::{CallCounters, CallOutcome, CallStatistics, Health, HealthVie
 /// Keystore name to use in errors that originate in the gateway. It matches MinIO KES.
 pub(super) const SHORT_NAME: &str = "kes";
 
-/// Result of the last keystore probe.
+/// Result of the last *status probe*: a request to the keystore that decides whether it counts as
+/// online.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreStatus {
     /// The last probe succeeded, or there has been no probe yet.
@@ -37,7 +33,8 @@ pub enum StoreStatus {
     Offline,
 }
 
-/// Handle to the keystore in use. Clones share the keystore.
+/// The *gateway*: the handle through which this server makes all calls to the keystore in use.
+/// Clones share the keystore.
 ///
 /// Every call has a timeout, metrics and a span.
 #[derive(Clone)]
@@ -99,8 +96,7 @@ pub struct KeystoreStatusSnapshot {
 }
 
 impl CurrentStore {
-    /// Returns the generation number, which increases whenever the keystore is replaced or cached
-    /// keys are invalidated.
+    /// Returns the [keystore generation](KeystoreHandle::generation).
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
@@ -177,8 +173,9 @@ impl KeystoreHandle {
         Arc::clone(&self.shared.current.load().store)
     }
 
-    /// Returns the generation, which increases whenever the keystore is replaced or cached keys are
-    /// invalidated.
+    /// Returns the *keystore generation*: a counter that each cached key stores, so increasing it
+    /// invalidates all cached keys at once. It increases whenever the keystore is replaced or
+    /// cached keys are invalidated.
     ///
     /// Hot path: one atomic load.
     pub fn generation(&self) -> u64 {

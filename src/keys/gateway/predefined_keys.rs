@@ -1,8 +1,7 @@
 //! Creates the predefined keys, which are listed in the configuration.
 //!
 //! Also warns about two dangers that show at this point: a keystore that is unexpectedly empty, and
-//! a *clients key* that an ordinary client has created. The clients key (`aws_kms.clients_key`) is
-//! the key from which the secrets of all AWS KMS clients are derived.
+//! a [clients key](keswick_crypto::signing_secret) that an ordinary client has created.
 
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_base::limits::STORE_CALL_TIMEOUT;

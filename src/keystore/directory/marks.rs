@@ -1,7 +1,7 @@
-//! Marker files, which nodes use to check that they all see the same directory. A copy of the
-//! directory has the same keys, but lacks a marker file that was just created.
+//! Probe files, which nodes use to check that they all see the same directory. A copy of the
+//! directory has the same keys, but lacks a probe file that was just created.
 //!
-//! Marker files are named like temporary files, so they don't appear in key listings (including
+//! Probe files are named like temporary files, so they don't appear in key listings (including
 //! those of other programs) and are removed when they are stale.
 
 use rustix::fs::{AtFlags, statat, unlinkat};
@@ -11,14 +11,14 @@ use super::{Directory, stale};
 use crate::StoreError;
 
 impl Directory {
-    /// Creates a marker file and returns its name, or `None` if the file can't be written.
+    /// Creates a probe file and returns its name, or `None` if the file can't be written.
     pub(crate) fn create_marker(&self) -> Option<String> {
         let marker = stale::temporary_name().ok()?;
         let write_result = self.with_path_check(|| self.write_exclusive(&marker, &[]));
         write_result.is_ok().then_some(marker)
     }
 
-    /// Returns whether the marker file `marker` exists in this directory.
+    /// Returns whether the probe file `marker` exists in this directory.
     pub(crate) fn has_marker(&self, marker: &str) -> Result<bool, StoreError> {
         if !stale::is_temporary_name(marker) {
             return Ok(false);
@@ -32,7 +32,7 @@ impl Directory {
         )
     }
 
-    /// Removes a marker file. Ignores errors, because a leftover marker file is harmless.
+    /// Removes a probe file. Ignores errors, because a leftover probe file is harmless.
     pub(crate) fn remove_marker(&self, marker: &str) {
         if stale::is_temporary_name(marker) {
             let _ = unlinkat(&self.opened, marker, AtFlags::empty());
@@ -55,7 +55,7 @@ mod tests {
         assert!(same.has_marker(&marker).expect("known"));
         assert!(!other.has_marker(&marker).expect("known"));
         assert!(same.list("", None, 9).expect("a page").names.is_empty());
-        // The marker functions can't be used to probe or remove other files.
+        // The functions for probe files can't be used to probe or remove other files.
         std::fs::write(root.path().join("a/key"), "x").expect("a file");
         assert!(!first.has_marker("key").expect("known"));
         first.remove_marker("key");

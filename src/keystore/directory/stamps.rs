@@ -2,7 +2,7 @@
 //! still have cached.
 //!
 //! Key files are never modified, so the inode and modification time distinguish a file from a later
-//! one with the same name. Together they are the file's *stamp*.
+//! one with the same name.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -24,7 +24,8 @@ struct FileIdentity {
     mtime: (i64, i64),
 }
 
-/// The identity (stamp) that each key file had when this server first read it.
+/// The *stamp* that each key file had when this server first read it: its inode and modification
+/// time.
 #[derive(Default)]
 pub(super) struct Stamps(Mutex<State>);
 

@@ -1,8 +1,8 @@
-//! Forwards cryptographic operations and key metadata requests to the central server.
+//! Forwards cryptographic operations and key metadata requests to the
+//! [central server](crate::kes::KesStore).
 //!
-//! The central server is the KES server that holds the keys. Cryptographic operations change no
-//! key, so their requests are marked as `read_only`, which allows retries whatever the HTTP method
-//! is.
+//! Cryptographic operations change no key, so their requests are marked as `read_only`, which
+//! allows retries whatever the HTTP method is.
 
 use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
@@ -247,10 +247,9 @@ impl KesStore {
     /// Sends `request` to the central cluster, and returns a response with any status. May also
     /// start a background check of whether a preferred central server has recovered.
     ///
-    /// This server may run as a *sidecar*, which forwards the requests of one application with the
-    /// identity of that application. A sidecar turns a denial (403) into an error for the
-    /// application, but only if [`DenialEvidence`] shows it to be genuine: an endpoint may also
-    /// lead to a server of another cluster, which denies every identity that it doesn't know.
+    /// A [sidecar](crate::kes::KesStore) turns a denial (403) into an error for its application,
+    /// but only if [`DenialEvidence`] shows it to be genuine: an endpoint may also lead to a server
+    /// of another cluster, which denies every identity that it doesn't know.
     pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
         self.start_fail_back_if_due();
 

@@ -1,5 +1,4 @@
-//! Translates a [`KeyCommand`] to a request for the central server. That is the KES server that
-//! holds the keys. This server, which forwards requests to it, is an *edge server*.
+//! Translates a [`KeyCommand`] to a request for the [central server](crate::kes::KesStore).
 
 use http::Method;
 use keswick_base::name::KeyName;

@@ -1,8 +1,8 @@
-//! Decides whether a sidecar passes a denial (status 403) on to its application.
+//! Decides whether a [sidecar](crate::kes::KesStore) passes a denial (status 403) on to its
+//! application.
 //!
-//! A sidecar forwards the requests of one application to the nodes of a cluster, with the identity
-//! of that application. The application takes a denial as final, so the denial must be *proven*: a
-//! node of another cluster doesn't know the identity, and its denial looks like a genuine one.
+//! The application takes a denial as final, so the denial must be *proven*: a node of another
+//! cluster doesn't know the identity, and its denial looks like a genuine one.
 
 use keswick_http_client::{RemoteResponse, Request};
 use keswick_wire::error::{DENIALS, NO_EFFECT_HEADER, NOT_ALLOWED, NOT_ALLOWED_TO_CREATE};

@@ -1,12 +1,9 @@
-//! Builds the readiness checks, ensures that only the central servers of one cluster serve
-//! requests, and returns to the first server after a failover (fail-back).
+//! Builds the readiness checks, ensures that only the [central servers](crate::kes::KesStore) of
+//! one cluster serve requests, and returns to the first server after a failover (fail-back).
 //!
 //! A cluster that stores its keys itself reports its ID in response to the readiness check. This
 //! server names that ID in each request, and a server of another cluster rejects the request
 //! instead of reporting the key as absent.
-//!
-//! The *central servers* are the KES servers that hold the keys. A *sidecar* is a server that
-//! forwards the requests of one application to them, with that application's identity.
 
 use std::sync::Arc;
 use std::time::Duration;

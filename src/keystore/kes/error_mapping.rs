@@ -1,8 +1,7 @@
-//! Maps central server responses to keystore errors. Does no I/O.
+//! Maps [central server](crate::kes::KesStore) responses to keystore errors. Does no I/O.
 //!
-//! The central server is the KES server that holds the keys. The HTTP client applies [`status_of`]
-//! to each of its responses, so the other functions see [`CENTRAL_KEYSTORE_FAILED`] instead of a
-//! 502 that the central server itself has sent.
+//! The HTTP client applies [`status_of`] to each of its responses, so the other functions see
+//! [`CENTRAL_KEYSTORE_FAILED`] instead of a 502 that the central server itself has sent.
 
 use http::header::CONTENT_TYPE;
 use keswick_base::identity::Identity;

@@ -1,6 +1,4 @@
-//! Keystore backed by a *central server*: another Keswick or MinIO KES server that holds the keys.
-//! A server that uses this keystore is an *edge server*. A *sidecar* is an edge server that serves
-//! one application, and authenticates with that application's identity.
+//! Keystore backed by a [central server](KesStore).
 //!
 //! The KES API doesn't export key material, so keys can't be read, cached or copied from this
 //! keystore. Instead of reading values through [`KeyStore`], the edge server forwards encryption
@@ -80,6 +78,10 @@ pub enum KesAuthMethod {
 }
 
 /// Keystore that forwards key operations to a central server. Clones share their connections.
+///
+/// A *central server* is another Keswick or MinIO KES server that holds the keys. A server that
+/// uses this keystore is an *edge server*. A *sidecar* is an edge server that runs beside one
+/// application, and forwards its requests with that application's identity.
 #[derive(Clone)]
 pub struct KesStore {
     shared: Arc<KesStoreInner>,

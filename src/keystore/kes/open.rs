@@ -1,8 +1,5 @@
-//! Connects to the central server and validates the settings, so that configuration errors surface
-//! at startup.
-//!
-//! The central server is the KES server that holds the keys. A *sidecar* forwards the requests of
-//! one application to it, with that application's identity.
+//! Connects to the [central server](crate::kes::KesStore) and validates the settings, so that
+//! configuration errors surface at startup.
 
 use std::collections::HashMap;
 use std::path::Path;

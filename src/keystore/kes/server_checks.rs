@@ -1,5 +1,5 @@
-//! Checks each configured central server (a KES server that holds the keys), including those that
-//! are not in use, and keeps the latest results.
+//! Checks each configured [central server](crate::kes::KesStore), including those that are not in
+//! use, and keeps the latest results.
 //!
 //! A check shows whether a server is ready, and which cluster it belongs to. A server of another
 //! cluster is reported as a problem, unless all servers have moved to the same new cluster.

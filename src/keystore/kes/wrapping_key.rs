@@ -1,5 +1,5 @@
-//! Wraps (encrypts) this server's secrets with a key on another KES server. An example is the *root
-//! key*, which encrypts a cluster's data on disk.
+//! Wraps (encrypts) this server's secrets with a key on another KES server. An example is a
+//! cluster's [root key](keswick_crypto::at_rest::RootKey).
 
 use http::Method;
 use keswick_base::name::is_valid_name;

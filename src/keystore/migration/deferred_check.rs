@@ -1,11 +1,10 @@
-//! Postpones the check of the migration markers until the first request, for a keystore that has
-//! denied access at startup.
+//! Postpones the check of the [migration markers](crate::migration::markers) until the first
+//! request, for a keystore that has denied access at startup.
 //!
-//! A marker is an entry with which a migration labels a keystore as incomplete or moved, so that no
-//! server uses it. If reading the markers is denied, the credentials are either not working yet or
-//! limited to certain keys. Only a client's request for such a key tells the two cases apart: if
-//! that key is readable, the credentials work, and the markers will never be readable. The
-//! check then counts as passed, with a warning.
+//! If reading the markers is denied, the credentials are either not working yet or limited to
+//! certain keys. Only a client's request for such a key tells the two cases apart: if that key is
+//! readable, the credentials work, and the markers will never be readable. The check then counts as
+//! passed, with a warning.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +25,8 @@ use crate::{
 /// to serve. If `store` denies access, the returned keystore makes the check later.
 ///
 /// `allows_missing_keys` is the operator's override: it accepts a marked keystore, although that
-/// may lack keys. An accepted keystore is the one in use from now on, so its markers are deleted.
+/// may lack keys. An accepted keystore is the one in use from now on, so its migration markers are
+/// deleted.
 ///
 /// # Errors
 ///
@@ -64,7 +64,7 @@ struct UncheckedKeyStore {
 }
 
 impl UncheckedKeyStore {
-    /// Checks the markers unless a check has passed, and returns the wrapped keystore.
+    /// Checks the migration markers unless a check has passed, and returns the wrapped keystore.
     /// `requested_key` is the key that a client has asked for, if any. If the markers are denied,
     /// reading that key shows whether the credentials work at all.
     async fn check(&self, requested_key: Option<KeyName<'_>>) -> Result<&dyn KeyStore, StoreError> {
@@ -98,8 +98,9 @@ impl KeyStore for UncheckedKeyStore {
         Box::pin(async {
             match self.check(None).await {
                 Err(error) if !error.is_access_denied() => Err(error),
-                // Don't report a denial of the markers as a failure. Only a client's request for a
-                // key can complete the check, so the server must stay ready to receive one.
+                // Don't report a denial of the migration markers as a failure. Only a client's
+                // request for a key can complete the check, so the server must stay ready to
+                // receive one.
                 _ => self.store.status().await,
             }
         })
@@ -192,7 +193,7 @@ mod tests {
     #[tokio::test]
     async fn credentials_that_are_limited_to_named_keys_work() {
         let (store, (name, value)) = (FaultStore::new(), key());
-        // Deny the names that contain a hyphen, which the markers do and the key doesn't.
+        // Deny the names that contain a hyphen, which the migration markers do and the key doesn't.
         store.reject_reads(Some(("-", 403)));
         assert!(
             store

@@ -1,8 +1,8 @@
 //! Migrates keys from one external keystore to another while the server keeps serving them.
 //!
-//! The old keystore is authoritative until the *cut-over*, which switches to the new one. Until
-//! then, a background task runs *rounds*, each of which compares all keys and copies the missing
-//! ones.
+//! The old keystore is authoritative until the [cut-over](keswick_state_machine::Migration) to the
+//! new one. Until then, a background task runs *copy rounds*, each of which compares all keys and
+//! copies the missing ones.
 //!
 //! The new keystore never has a key that the old one lacks: a key is created in the old keystore
 //! first, and deleted from the new keystore first. An interrupted change thus leaves a key to copy,
@@ -10,12 +10,12 @@
 //! resumes by comparing the keystores.
 //!
 //! This holds only for calls that finish in time. A keystore may still execute a call that was
-//! abandoned, so the key name remains a *suspect* and is compared again once the call can no longer
-//! be in flight.
+//! abandoned, so the key name remains a [suspect](crate::migration::live::suspects::Suspects) and
+//! is compared again once the call can no longer be in flight.
 //!
-//! Marker entries (see `markers`) keep a later configuration from serving the wrong keystore. Until
-//! the cut-over, the new keystore is marked as incomplete. Afterwards, the old keystore is marked
-//! as moved.
+//! Migration markers (see `markers`) keep a later configuration from serving the wrong keystore.
+//! Until the cut-over, the new keystore is marked as incomplete. Afterwards, the old keystore is
+//! marked as moved.
 
 mod beginning;
 mod copying;

@@ -1,6 +1,6 @@
-//! Markers that a migration stores in a keystore next to the keys. A marker says that the
-//! keystore is incomplete, or that its keys have moved to another keystore. This protects against a
-//! configuration that is outdated or applied too early.
+//! *Migration markers*: entries that a migration stores in a keystore next to the keys. A marker
+//! says that the keystore is incomplete, or that its keys have moved to another keystore. This
+//! protects against a configuration that is outdated or applied too early.
 //!
 //! There are two marker entries:
 //!
@@ -11,7 +11,7 @@
 //!
 //! A server may stop after all keys are copied, but before the cut-over. Its next configuration may
 //! resume the migration, or name only the new keystore. To allow both, the server writes a weaker
-//! *moved* entry, called *perhaps moved*, to each keystore:
+//! "moved" entry, called *perhaps moved*, to each keystore:
 //!
 //! * The new keystore may be served on its own. A server that does so deletes the marker. A later
 //!   start sees that the marker is gone, and knows that the keystores may have diverged.
@@ -21,7 +21,7 @@
 //! If the new keystore can't be marked, its missing marker proves nothing. The old keystore's
 //! marker then omits `both`, and either keystore may be served.
 //!
-//! | [`Certainty`]          | Last lines of the *moved* entry | Serving the keystore on its own |
+//! | [`Certainty`]          | Last lines of the "moved" entry | Serving the keystore on its own |
 //! |------------------------|---------------------------------|---------------------------------|
 //! | `Certain`              | none                            | refused                         |
 //! | `Perhaps`              | `perhaps`                       | allowed                         |
@@ -43,7 +43,7 @@ use crate::{KeyStore, StoreError, StoreFuture};
 const PERHAPS: &str = "perhaps";
 
 /// Marker line indicating that both keystores were marked as "perhaps moved". It follows `PERHAPS`.
-/// Only the old keystore's marker has it.
+/// Only the old keystore's migration marker has it.
 const BOTH: &str = "both";
 
 /// A keystore must not be served, because its keys may be missing or outdated.
@@ -89,19 +89,20 @@ pub enum KeystoreUnusable {
         /// Kind and location of the new keystore.
         to: String,
     },
-    /// The keystore's markers can't be read.
+    /// The keystore's migration markers can't be read.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl KeystoreUnusable {
-    /// Returns whether the markers are unknown because the keystore has denied every call so far.
+    /// Returns whether the migration markers are unknown because the keystore has denied every call
+    /// so far.
     pub fn is_access_denied(&self) -> bool {
         matches!(self, Self::Store(error) if error.is_access_denied())
     }
 }
 
-/// The keystore has responded, but neither with a marker nor with its absence.
+/// The keystore has responded, but neither with a migration marker nor with its absence.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "failed to read the entry '{name}', which shows whether a migration is unfinished: {cause}. If \
@@ -121,7 +122,7 @@ pub(super) struct MigrationMarker {
     pub(super) certainty: Certainty,
 }
 
-/// How certain it is that the other keystore, which a marker names, is the one in use.
+/// How certain it is that the other keystore, which a migration marker names, is the one in use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Certainty {
     /// The other keystore is in use. This holds for a "moved" marker after the cut-over, and for
@@ -135,14 +136,14 @@ pub(super) enum Certainty {
     PerhapsInOldKeystore,
 }
 
-/// Returns the text of a marker that refers to `other`. The first line describes `other`, the
-/// second is a random ID that makes the text unique, and any further lines express `certainty`.
+/// Returns the text of a migration marker that refers to `other`. The first line describes `other`,
+/// the second is a random ID that makes the text unique, and any further lines express `certainty`.
 pub(super) fn marker_text(
     other: &dyn KeyStore,
     certainty: Certainty,
 ) -> Result<SecretBytes, StoreError> {
     let id = random::array::<16>().map_err(|source| StoreError::Failed {
-        // This label stands for the marker in the error message.
+        // This label stands for the migration marker in the error message.
         store: "note",
         source: source.into(),
     })?;
@@ -168,21 +169,21 @@ pub fn describe_store(store: &dyn KeyStore) -> String {
     }
 }
 
-/// Reads the marker `name` once. Returns `None` only if the keystore reports that there is no
-/// marker.
+/// Reads the migration marker `name` once. Returns `None` only if the keystore reports that there
+/// is no marker.
 async fn read_once(
     store: &dyn KeyStore,
     name: KeyName<'static>,
 ) -> Result<Option<SecretBytes>, StoreError> {
     // A central server (another KES server that holds the keys) never returns stored values, so no
-    // marker can be read from it.
+    // migration marker can be read from it.
     if store.central().is_some() {
         return Ok(None);
     }
 
     match within_timeout(store.get(name)).await {
         Ok(text) => Ok(Some(text)),
-        // A keystore that rejects the marker's name can't have the marker.
+        // A keystore that rejects the migration marker's name can't have the marker.
         Err(StoreError::NotFound | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
             Ok(None)
         }
@@ -201,8 +202,8 @@ async fn within_timeout<T>(call: StoreFuture<'_, T>) -> Result<T, StoreError> {
         .unwrap_or_else(|_elapsed| Err(cluster_unavailable("keystore timed out")))
 }
 
-/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials lack the
-/// permission to read the marker.
+/// Reads the migration marker `name`. Returns `None` if there is no marker, or if the credentials
+/// lack the permission to read the marker.
 ///
 /// A keystore can also deny all calls for a moment. A denial therefore counts as absence only if it
 /// is repeated after another call has succeeded: a read of `probe_key`, or else a listing.
@@ -226,7 +227,8 @@ async fn read_with(
         Err(error) => return Err(error),
     }
 
-    // The keystore has accepted the other call, so a second denial concerns only the marker.
+    // The keystore has accepted the other call, so a second denial concerns only the migration
+    // marker.
     match read_once(store, name).await {
         Err(error) if error.is_access_denied() => {
             tracing::warn!(
@@ -240,8 +242,8 @@ async fn read_with(
     }
 }
 
-/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may list
-/// keys but may not read the marker.
+/// Reads the migration marker `name`. Returns `None` if there is no marker, or if the credentials
+/// may list keys but may not read the marker.
 pub(super) async fn read(
     store: &dyn KeyStore,
     name: KeyName<'static>,
@@ -249,7 +251,7 @@ pub(super) async fn read(
     read_with(store, name, /* probe_key */ None).await
 }
 
-/// Deletes the marker `name`. Succeeds if it is already gone.
+/// Deletes the migration marker `name`. Succeeds if it is already gone.
 pub(super) async fn delete(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
     match store.delete(name).await {
         Err(StoreError::NotFound) => Ok(()),
@@ -257,8 +259,8 @@ pub(super) async fn delete(store: &dyn KeyStore, name: KeyName<'static>) -> Resu
     }
 }
 
-/// Reads the marker `name`, and deletes it only if it is found. Use this if there may be no marker,
-/// because not every keystore allows deleting a missing entry.
+/// Reads the migration marker `name`, and deletes it only if it is found. Use this if there may be
+/// no marker, because not every keystore allows deleting a missing entry.
 pub(super) async fn delete_if_found(
     store: &dyn KeyStore,
     name: KeyName<'static>,
@@ -338,8 +340,8 @@ pub async fn check_usable(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> 
 }
 
 /// Checks that a migration has not marked `store` as incomplete or moved. Then removes any leftover
-/// markers, because the keystore is about to be served. `allows_missing_keys` skips the check, but
-/// not the removal.
+/// migration markers, because the keystore is about to be served. `allows_missing_keys` skips the
+/// check, but not the removal.
 ///
 /// # Errors
 ///
@@ -351,15 +353,15 @@ pub(crate) async fn prepare_for_serving(
     prepare_for_serving_with(store, allows_missing_keys, /* probe_key */ None).await
 }
 
-/// Like [`prepare_for_serving`], for credentials that may be limited to certain keys. If a marker
-/// is denied, a read of `probe_key` tests whether the credentials work at all.
+/// Like [`prepare_for_serving`], for credentials that may be limited to certain keys. If a
+/// migration marker is denied, a read of `probe_key` tests whether the credentials work at all.
 pub(super) async fn prepare_for_serving_with(
     store: &dyn KeyStore,
     allows_missing_keys: bool,
     probe_key: Option<KeyName<'_>>,
 ) -> Result<(), KeystoreUnusable> {
-    // With `allows_missing_keys`, a marker that can't be read counts as absent. An outage or a
-    // denial is still an error.
+    // With `allows_missing_keys`, a migration marker that can't be read counts as absent. An outage
+    // or a denial is still an error.
     let read_marker = async |name| match read_with(store, name, probe_key).await {
         Err(StoreError::Unavailable { source, .. })
             if allows_missing_keys && source.is::<UnreadableMarker>() =>
@@ -386,8 +388,8 @@ pub(super) async fn prepare_for_serving_with(
     Ok(())
 }
 
-/// Warns that `store` is served in spite of `marker`, and deletes the marker's entry `name`. A
-/// failure to delete it is only logged.
+/// Warns that `store` is served in spite of `marker`, and deletes the migration marker's entry
+/// `name`. A failure to delete it is only logged.
 async fn discard_marker(store: &dyn KeyStore, name: KeyName<'static>, marker: MigrationMarker) {
     let current = describe_store(store);
     let other = marker.other;
@@ -410,7 +412,7 @@ async fn discard_marker(store: &dyn KeyStore, name: KeyName<'static>, marker: Mi
 }
 
 /// Marks `store` as an incomplete copy of the keystore `from`. Does nothing if `store` already has
-/// keys or doesn't accept markers.
+/// keys or doesn't accept migration markers.
 ///
 /// # Errors
 ///
@@ -427,7 +429,7 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
     };
 
     match result {
-        // The marker exists already, or the keystore doesn't accept its name.
+        // The migration marker exists already, or the keystore doesn't accept its name.
         Err(StoreError::Exists | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
             Ok(())
         }

@@ -1,7 +1,7 @@
 //! Progress of copying keys during a migration.
 //!
-//! Keys are copied in *rounds*, each of which compares all keys of the old and the new keystore.
-//! The copying task records its counts here, and status requests read them.
+//! The copying task records the counts of its [copy rounds](crate::migration::live) here, and
+//! status requests read them.
 
 use keswick_state_machine::RequestId;
 use keswick_wire::migration::SkippedEntries;

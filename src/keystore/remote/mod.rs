@@ -10,7 +10,7 @@
 //!   `session.call(|token| ...)` supplies a valid token, and logs in again once if the service
 //!   rejects the token.
 //! * Convert errors with [`IntoStoreError`] if there is no response, and with
-//!   `RemoteResponse::refused` for an unexpected response. Neither ever reports *not found*. Only
+//!   `RemoteResponse::refused` for an unexpected response. Neither ever reports "not found". Only
 //!   the keystore itself may do so, and only for the exact response that means it.
 //! * For `create`, use `RetryPolicy::Always` only if the service refuses names that already exist.
 //!   A retry may then collide with the first attempt, which [`resolve_uncertain_create`] resolves

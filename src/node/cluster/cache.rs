@@ -2,7 +2,8 @@
 //!
 //! Two background tasks do that. [`follow_changes`] drops the keys that a log entry has changed.
 //! [`follow_staleness`] drops all keys when this node may be missing log entries. Both drop all
-//! keys by starting a new *generation* of the keystore gateway, which makes the cache reload them.
+//! keys by starting a new [keystore generation](keswick_keys::gateway::KeystoreHandle::generation)
+//! in the gateway, which makes the cache reload them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! Selects the certificate authority (CA) that issues this node's certificate for the other nodes,
 //! after a reload.
 //!
-//! Every node derives the CAs from *seeds*, which come from the join secrets (the secrets with
-//! which nodes authenticate each other) or from the root keys. A node trusts all its CAs, and the
-//! first, *preferred* one issues its certificate.
+//! Every node derives the CAs from the [seeds](crate::secrets::join_secrets) of the join secrets or
+//! of the root keys. A node trusts all its CAs, and the first one, the *preferred CA*, issues its
+//! certificate.
 //!
 //! Without a join secret, the preferred CA is derived from the first root key. If a reload puts a
 //! new root key first, a member that lacks this key would reject the certificate. The node

@@ -1,9 +1,9 @@
 //! Finds out whether data that this node held earlier has keys that the cluster lacks.
 //!
-//! In a *takeover*, one site of a cluster continues without the other, lost site. A node of the
-//! lost site later runs `kes cluster site rejoin`, which saves its *former data* as a snapshot
-//! beside the data directory. A background task compares these snapshots with the cluster, and
-//! publishes the result for the diagnosis.
+//! After a [takeover](keswick_state_machine::Sites), a node of the lost site runs
+//! `kes cluster site rejoin`, which saves its [former data](keswick_wire::diagnosis::FormerData) as
+//! a snapshot beside the data directory. A background task compares these snapshots with the
+//! cluster, and publishes the result for the diagnosis.
 //!
 //! Both sites may write their scheduled snapshots to the same place, so the newest one may have
 //! keys of the lost site. It is therefore compared too, until the operator has merged those keys

@@ -1,8 +1,9 @@
-//! Tracks how long this node has supported its feature level, across restarts.
+//! Tracks how long this node has supported its [feature level](keswick_state_machine::Level),
+//! across restarts.
 //!
-//! Each release supports the features up to a numbered *feature level*. Once the cluster has raised
-//! its level, older releases can't be used anymore. The cluster therefore raises it only after a
-//! minimum time, in which an upgrade can still be rolled back, see `raft::levels`.
+//! Once the cluster has raised its level, older releases can't be used anymore. The cluster
+//! therefore raises it only after a minimum time, in which an upgrade can still be rolled back, see
+//! `raft::levels`.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};

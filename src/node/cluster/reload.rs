@@ -2,12 +2,8 @@
 //! keystore.
 //!
 //! A reload has two steps. `prepare_reload` checks the new configuration, applies the settings that
-//! need no further step, and builds the keystore. `use_secrets` then switches to the new root keys,
-//! which encrypt the stored keys, and to the new join secrets, with which nodes authenticate each
-//! other.
-//!
-//! A *sealer* holds a set of root keys, and encrypts and decrypts with them. *Key shares* are the
-//! parts of a split root key, which operators enter.
+//! need no further step, and builds the keystore. `use_secrets` then switches to the new root keys
+//! and join secrets.
 
 use std::sync::Arc;
 
@@ -276,7 +272,7 @@ impl RunningCluster {
 /// Root keys and join secrets that a reload installs.
 pub(crate) struct ReloadedClusterSecrets {
     sealer: RecordSealer,
-    /// IDs of the root keys that key shares can open.
+    /// IDs of the root keys that [key shares](keswick_crypto::at_rest::KeyShare) can open.
     with_shares: Vec<RootKeyId>,
     /// IDs of the join secrets.
     join_secrets: Vec<String>,

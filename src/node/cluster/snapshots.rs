@@ -1,8 +1,6 @@
 //! Runs a node's background work on snapshots in one task: writes the scheduled snapshots, keeps
-//! the record of backups, compares former data with the cluster, and lists other copies of keys on
-//! the disk.
-//!
-//! *Former data* is what this node held before it rejoined the cluster after the loss of its site.
+//! the record of backups, compares [former data](keswick_wire::diagnosis::FormerData) with the
+//! cluster, and lists other copies of keys on the disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;

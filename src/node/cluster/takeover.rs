@@ -1,8 +1,8 @@
-//! Carries out a prepared takeover when the node starts.
+//! Carries out a prepared [takeover](keswick_state_machine::Sites) when the node starts.
 //!
-//! In a *takeover*, one site of a cluster continues without the other, lost site. An operator
-//! prepares it on a stopped node. At its next start, the node confirms that the takeover is still
-//! safe, makes itself the only voter in a copy of its data, and replaces its data with that copy.
+//! An operator prepares the takeover on a stopped node. At its next start, the node confirms that
+//! the takeover is still safe, makes itself the only voter in a copy of its data, and replaces its
+//! data with that copy.
 
 use keswick_base::secret::Key256;
 use keswick_base::tasks::task::spawn_blocking;

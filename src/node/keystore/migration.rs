@@ -1,9 +1,9 @@
 //! Tracks a migration between two external keystores across reloads (configuration section
 //! `migrate`).
 //!
-//! A migration copies the keys from an old keystore to a new one, its *target*. The old keystore
-//! stays *authoritative* until the *cut-over*, which compares all keys and switches to the target.
-//! A reload starts the cut-over by naming the target as the keystore to serve.
+//! The old keystore stays authoritative until the [cut-over](keswick_state_machine::Migration),
+//! which compares all keys. A reload starts the cut-over by naming the target as the keystore to
+//! serve.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,8 @@ use tokio::runtime::Handle;
 
 use crate::error::NodeError;
 
-/// Time limit at shutdown for a migration to write its markers, which are keystore entries that
-/// tell the next start that both keystores match. That needs three changes, and Azure takes two
-/// seconds for each.
+/// Time limit at shutdown for a migration to write its migration markers, which tell the next start
+/// that both keystores match. That needs three changes, and Azure takes two seconds for each.
 const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Fingerprints of the keystores' configuration sections, used to recognize the keystores after a
@@ -194,7 +193,8 @@ impl CurrentMigration {
     /// Stops the running migration at shutdown.
     pub(crate) async fn stop(&self) {
         if let Some(running) = &*self.0.load_full() {
-            // Ignore a timeout: the shutdown continues, and the markers may then be missing.
+            // Ignore a timeout: the shutdown continues, and the migration markers may then be
+            // missing.
             let _ = tokio::time::timeout(LIVE_STOP_TIMEOUT, running.store.stop()).await;
         }
     }

@@ -192,8 +192,9 @@ pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError
         .await
 }
 
-/// Creates a client for an external service that *wraps* (encrypts) root keys. `section` names its
-/// configuration section. No request is sent yet. The client runs its tasks on the current runtime.
+/// Creates a client for an external service that [wraps](keswick_crypto::at_rest::WrappedRootKey)
+/// root keys. `section` names its configuration section. No request is sent yet. The client runs
+/// its tasks on the current runtime.
 ///
 /// # Errors
 ///

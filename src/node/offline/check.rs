@@ -249,7 +249,8 @@ async fn check_keystores(
 }
 
 /// Fails if a keystore is only half filled by a migration, or if its keys have been migrated to
-/// another keystore. A migration records both states in special entries, its *markers*.
+/// another keystore. A migration records both states in migration markers
+/// (`keswick_keystore::migration::markers`).
 ///
 /// `open_stores` are the configured keystores that exist, with the old keystore of a migration
 /// first.
@@ -423,7 +424,6 @@ async fn check_keystore_access(
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
     let mut warn = |text: String| findings.warnings.push(format!("{section}: {text}"));
-    // A central server is another KES server that this server uses as its keystore.
     if let Some(central) = store.central() {
         central.check_servers().await;
         central.server_problems().into_iter().for_each(&mut warn);

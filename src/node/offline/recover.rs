@@ -2,9 +2,6 @@
 //!
 //! Every mode copies the data directory, and recovers the copy. The modes differ in their safety
 //! checks, and in what happens to the copy afterwards, see [`CopyOutcome`].
-//!
-//! A *site* is a group of nodes that may be lost together. In a *takeover*, one site continues
-//! without the other, lost site. A *renewal* rewrites a node's database into a second one.
 
 use std::collections::BTreeSet;
 use std::io::BufWriter;
@@ -40,8 +37,9 @@ pub enum RecoveryMode {
     SingleNode,
     /// Make the node the only member, even if other members respond.
     ForceSingleNode,
-    /// Prepare the node to continue the cluster with its own site at its next start. The other
-    /// members of the site stay in the cluster, but don't vote until the node promotes them.
+    /// Prepare the node to continue the cluster with its own [site](keswick_state_machine::Sites)
+    /// at its next start. The other members of the site stay in the cluster, but don't vote until
+    /// the node promotes them.
     ///
     /// A node with a damaged database can't start as it is, so it takes over at once.
     Takeover {
@@ -80,7 +78,8 @@ enum CopyOutcome {
     Discard,
     /// The copy replaces the node's data.
     ReplaceOriginal,
-    /// The copy is removed, and the node carries out this takeover at its next start.
+    /// The copy is removed, and the node carries out this [takeover](keswick_state_machine::Sites)
+    /// at its next start.
     PrepareTakeover(PreparedTakeover),
 }
 

@@ -1,8 +1,8 @@
-//! Opens and wraps root keys for commands, with the unseal services of a node's configuration.
+//! Opens and [wraps](keswick_crypto::at_rest::WrappedRootKey) root keys for commands, with the
+//! unseal services of a node's configuration.
 //!
-//! A root key file has one line for each key. A line holds the key in plain text, or *wrapped*:
-//! encrypted by one or more external *unseal services*. A wrapped key may also have *key shares*,
-//! from which operators can rebuild it. To *open* a key is to get its plain text.
+//! A root key file has one line for each key. A line holds the key in plain text, or wrapped. To
+//! *open a root key* is to get its plain text.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -210,7 +210,8 @@ impl RootKeySettings {
     }
 }
 
-/// Returns a warning if the node's first root key has key shares, but `wrapped` has none.
+/// Returns a warning if the node's first root key has
+/// [key shares](keswick_crypto::at_rest::KeyShare), but `wrapped` has none.
 fn lost_shares_warning(
     installed_keys: &[KeyProtection],
     wrapped: &WrappedRootKey,

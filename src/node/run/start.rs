@@ -1,7 +1,7 @@
 //! Starts the actors of a node, layer by layer.
 //!
 //! [`Node::start`] brings up the keystore or cluster, the audit log, authorization, the keystore
-//! gateway, the key cache, and last the HTTPS server. The first step can be *blocked* for a long
+//! gateway, the key cache, and last the HTTPS server. The first step can be blocked for a long
 //! time, such as by an unavailable keystore or by missing key shares. A temporary server without
 //! keys then responds to clients until the keystore is ready.
 //!

@@ -1,14 +1,13 @@
-//! Lets a restarted node fetch its root keys from other members instead of waiting for key shares.
+//! Lets a restarted node fetch its root keys from other members instead of waiting for
+//! [key shares](keswick_crypto::at_rest::KeyShare).
 //!
-//! A node is *sealed* until it has its root keys, which encrypt the stored keys. Operators can
-//! unseal it by entering enough *key shares*, from which a root key is rebuilt. A
-//! [`KeyShareCollector`] gathers the shares and the root keys that the node is waiting for.
+//! A [`KeyShareCollector`] gathers the shares and the root keys that the node is waiting for.
 //!
 //! The first line of the file `node.key` in the data directory is the node's own key pair. Each
-//! further line describes a root key that the node has had: its ID, a proof (*mark*) that ties the
-//! node's public key to that root key, and the secret that encrypts its key shares between nodes. A
-//! member that has the root key verifies the mark, and responds with the root key, encrypted to
-//! that public key.
+//! further line describes a root key that the node has had: its ID, a possession proof that ties
+//! the node's public key to that root key, and the secret that encrypts its key shares between
+//! nodes. A member that has the root key verifies the proof, and responds with the root key,
+//! encrypted to that public key.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -167,8 +166,9 @@ pub(crate) async fn request_root_keys(
     }
 }
 
-/// Returns a handler that sends locally entered key shares to sealed members. `transport_key_of`
-/// looks up the secret that encrypts a root key's shares in transit.
+/// Returns a handler that sends locally entered key shares to
+/// [sealed](keswick_base::phase::Phase::Sealed) members. `transport_key_of` looks up the secret
+/// that encrypts a root key's shares in transit.
 pub(crate) fn key_share_handler(
     collector: KeyShareCollector,
     transport_key_of: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,

@@ -1,9 +1,8 @@
-//! Describes what opens a root key: the file alone, unseal services, or key shares.
+//! Describes what opens a root key: the file alone, unseal services, or
+//! [key shares](keswick_crypto::at_rest::KeyShare).
 //!
-//! A root key file has one root key on each line. A line is either the plain key or a *wrapped*
-//! key. An *unseal service* is an external service that has encrypted (wrapped) the key, and can
-//! decrypt it. *Key shares* are parts of a secret that operators hold, of which a minimum number
-//! opens the key.
+//! A root key file has one root key on each line. A line is either the plain key or a
+//! [wrapped](keswick_crypto::at_rest::WrappedRootKey) key.
 
 use std::collections::BTreeSet;
 use std::fmt;

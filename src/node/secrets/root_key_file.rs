@@ -1,7 +1,6 @@
-//! Parses root key files, without opening wrapped keys.
+//! Parses root key files, without opening [wrapped](keswick_crypto::at_rest::WrappedRootKey) keys.
 //!
-//! Each line is a plain root key, a *wrapped* one, which only an external unseal service or key
-//! shares can open, or the placeholder `in-memory`.
+//! Each line is a plain root key, a wrapped one, or the placeholder `in-memory`.
 
 use std::fmt::Display;
 use std::path::Path;

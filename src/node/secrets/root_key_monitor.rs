@@ -2,11 +2,11 @@
 //! file as it is now.
 //!
 //! Two checks run side by side. One rereads the file, to find root keys that the cluster uses but
-//! the file lacks. The other tests the *unseal services*: external services that have encrypted
-//! (*wrapped*) a root key, and must decrypt it at each start.
+//! the file lacks. The other tests the unseal services, which must decrypt a
+//! [wrapped](keswick_crypto::at_rest::WrappedRootKey) root key at each start.
 //!
-//! A [`KeyProtection`] describes one *line* of the root key file: the ID of a root key, and the
-//! ways to open it. A key can have several lines.
+//! A [`KeyProtection`] describes one line of the root key file: the ID of a root key, and the ways
+//! to open it. A key can have several lines.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
-//! Opens a node's configured root keys, with unseal services or key shares if necessary.
+//! Opens a node's configured root keys, with unseal services or
+//! [key shares](keswick_crypto::at_rest::KeyShare) if necessary.
 //!
-//! A line of the configuration is either a plain root key or a *wrapped* one. A wrapped key is
-//! opened by an *unseal service*, which is an external service that has encrypted it, or rebuilt
-//! from *key shares*, which operators enter on the node.
+//! A line of the configuration is either a plain root key or a
+//! [wrapped](keswick_crypto::at_rest::WrappedRootKey) one.
 
 use std::path::PathBuf;
 

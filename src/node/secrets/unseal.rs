@@ -1,8 +1,7 @@
-//! Unseal services: external services that wrap and unwrap root keys.
+//! Clients of the [unseal services](keswick_crypto::at_rest::WrappedRootKey), which wrap and unwrap
+//! root keys.
 //!
-//! To *wrap* a root key is to have a service encrypt it, so that the node's disk doesn't hold the
-//! plain key. A wrapped key has one ciphertext for each service, and any one of these services can
-//! unwrap it.
+//! A wrapped key has one ciphertext for each service, and any one of these services can unwrap it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -5,9 +5,7 @@
 //! needs only local files, and then the keystore is opened. For a reload, [`AppliedSettings`]
 //! describes the running node.
 //!
-//! A *development server* runs without a configuration file, and keeps its keys in memory. A
-//! *sidecar* is a server that runs next to one application, and uses a central server as its
-//! keystore.
+//! A *development server* runs without a configuration file, and keeps its keys in memory.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -87,7 +85,8 @@ pub struct PreparedConfig {
     /// Maximum number of keys that get their own usage metrics.
     pub(crate) metric_keys: usize,
     pub(crate) summary: ConfigSummary,
-    /// The identity that a sidecar serves. `None` for other servers.
+    /// The identity that a [sidecar](keswick_keystore::kes::KesStore) serves. `None` for other
+    /// servers.
     pub(crate) sidecar_identity: Option<Identity>,
     /// Path of the configuration file. `None` for a development server, and for a reload.
     pub(crate) path: Option<PathBuf>,
@@ -436,7 +435,7 @@ fn check_sidecar_identity(
 }
 
 /// Returns whether this is a start, or a reload that keeps or replaces the keystore. During a
-/// migration, only the *authoritative* keystore counts: the old one, which still serves the keys.
+/// migration, only the old keystore counts, because it still serves the keys.
 fn keystore_opening(
     fingerprints: &StoreFingerprints,
     applied: Option<&AppliedSettings>,

@@ -4,9 +4,9 @@
 //! don't quote their values, because the results end up in support bundles, which operators pass
 //! on.
 //!
-//! A root key is *protected* if opening it needs an external *unseal service*, or key shares that
-//! operators enter. A *plain copy* is another file that has the same key unprotected, such as the
-//! backup of an editor.
+//! A *protected root key* is one whose opening needs an
+//! [unseal service](keswick_crypto::at_rest::WrappedRootKey) or key shares. A *plain copy* is
+//! another file that has the same key unprotected, such as the backup of an editor.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,9 +1,8 @@
 //! A temporary HTTPS server for a node that must wait before it can finish its startup, for example
-//! until key shares are entered or the keystore responds. It accepts key shares, reports its
-//! status, and responds to all other requests with 503.
+//! until [key shares](keswick_crypto::at_rest::KeyShare) are entered or the keystore responds. It
+//! accepts key shares, reports its status, and responds to all other requests with 503.
 //!
-//! *Key shares* are parts of a secret that operators hold, of which a minimum number opens the root
-//! key. A cluster node is *sealed* while it waits, and can't read its data.
+//! A cluster node is [sealed](keswick_base::phase::Phase::Sealed) while it waits.
 
 use std::net::TcpListener;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
-//! Keeps a sidecar from using the files of two identities.
+//! Keeps a [sidecar](keswick_keystore::kes::KesStore) from using the files of two identities.
 //!
-//! A sidecar is a server that runs next to one application, and uses a central server as its
-//! keystore. The identity with which it logs in there must be the one that its policy admits.
+//! The identity with which it logs in at its central server must be the one that its policy admits.
 
 use keswick_base::identity::Identity;
 use keswick_config::{Config, KeystoreConfig};

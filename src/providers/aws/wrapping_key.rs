@@ -20,9 +20,10 @@ pub struct AwsWrappingKey {
     api: Api,
     /// Key ID, ARN or alias.
     key: String,
-    /// The KMS may itself be a Keswick cluster, whose data is encrypted with *root keys*. These are
-    /// the ones that the cluster needs in order to start, as reported in its last response. A node
-    /// uses them to detect that it depends on its own cluster.
+    /// The KMS may itself be a Keswick cluster. These are the
+    /// [root keys](keswick_crypto::at_rest::RootKey) that the cluster needs in order to start, as
+    /// reported in its last response. A node uses them to detect that it depends on its own
+    /// cluster.
     required_root_keys: RequiredRootKeys,
 }
 

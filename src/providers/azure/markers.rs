@@ -1,6 +1,5 @@
-//! Stores the markers of migrations, which must be written and removed repeatedly even if the vault
-//! has purge protection. A marker is an entry that says that the keys of a keystore are incomplete,
-//! or have moved to another keystore.
+//! Stores the migration markers (`keswick_keystore::migration::markers`), which must be written and
+//! removed repeatedly even if the vault has purge protection.
 //!
 //! A marker is normally a secret like a key. If a deleted marker can't be purged, its name stays
 //! reserved. The marker is then stored in a *spare* secret, which is never deleted: its newest
@@ -19,7 +18,7 @@ use super::api::{STORE, error_from_response, failed, path};
 use super::versions::version_in;
 use super::wire::NewSecret;
 
-/// Value of a spare secret whose marker was removed.
+/// Value of a spare secret whose migration marker was removed.
 const REMOVED: &str = "removed";
 
 /// Returns whether `name` is the name of a migration marker.
@@ -27,8 +26,8 @@ pub(super) fn is_marker(name: KeyName<'_>) -> bool {
     name == KeyName::INCOMPLETE || name == KeyName::MOVED
 }
 
-/// Returns the name of the spare secret of the marker `name`. Like the marker's name, it ends in
-/// `-`, so that listings omit it and it can't collide with a key.
+/// Returns the name of the spare secret of the migration marker `name`. Like the marker's name, it
+/// ends in `-`, so that listings omit it and it can't collide with a key.
 fn spare_name(name: KeyName<'_>) -> String {
     format!("{name}spare-")
 }
@@ -41,7 +40,7 @@ struct SpareVersion {
 }
 
 impl AzureStore {
-    /// Reads the marker `name` from its own secret, or else from its spare secret.
+    /// Reads the migration marker `name` from its own secret, or else from its spare secret.
     pub(super) async fn read_marker(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         match self.first_value(name).await {
             Err(StoreError::NotFound) => self.read_spare(name).await?.ok_or(StoreError::NotFound),
@@ -49,7 +48,8 @@ impl AzureStore {
         }
     }
 
-    /// Creates the marker `name`. Uses its spare secret if a deleted marker can't be purged.
+    /// Creates the migration marker `name`. Uses its spare secret if a deleted marker can't be
+    /// purged.
     pub(super) async fn create_marker(
         &self,
         name: KeyName<'_>,
@@ -60,7 +60,7 @@ impl AzureStore {
         }
 
         match self.create_first(name, value.clone()).await {
-            // Purge protection shows as a denied purge of the deleted marker.
+            // Purge protection shows as a denied purge of the deleted migration marker.
             Err(error) if error.is_access_denied() => {
                 self.write_spare(name, rest::text_of(STORE, &value)?).await
             }
@@ -68,7 +68,7 @@ impl AzureStore {
         }
     }
 
-    /// Removes the marker `name` from both of its secrets.
+    /// Removes the migration marker `name` from both of its secrets.
     pub(super) async fn remove_marker(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let was_in_spare = self.read_spare(name).await?.is_some();
         if was_in_spare {
@@ -111,7 +111,8 @@ impl AzureStore {
         }))
     }
 
-    /// Reads the marker `name` from its spare secret. Returns `None` if the marker is not there.
+    /// Reads the migration marker `name` from its spare secret. Returns `None` if the marker is not
+    /// there.
     async fn read_spare(&self, name: KeyName<'_>) -> Result<Option<SecretBytes>, StoreError> {
         let Some(version) = self.newest_spare_version(name).await? else {
             return Ok(None);

@@ -9,12 +9,12 @@
 //! version is the oldest. Readers of a new key wait in the same way, so they never get a version
 //! that later loses the race. Within this process, creates of the same name are serialized.
 //!
-//! A deleted secret can be recovered until it is *purged*. This keystore purges the secrets that it
-//! deletes. If another program has deleted one, reads and creates leave it for an operator to
-//! recover, but a deletion of that key purges it.
+//! A deleted secret can be recovered until Key Vault purges it. This keystore purges the secrets
+//! that it deletes. If another program has deleted one, reads and creates leave it for an operator
+//! to recover, but a deletion of that key purges it.
 //!
-//! The *markers* that a migration leaves in a keystore are secrets too, but take their own code
-//! path (see `markers`).
+//! Migration markers (`keswick_keystore::migration::markers`) are secrets too, but take their own
+//! code path (see `markers`).
 //!
 //! Two risks remain. Key Vault's internal clocks may differ by more than a second, and a MinIO KES
 //! server that shares the vault doesn't check its writes.
@@ -131,7 +131,8 @@ impl AzureStore {
     /// Returns the error for the secret `name`, which has no versions. That is `NotFound`, unless
     /// another program has deleted a key that an operator can still recover.
     async fn absence_error(&self, name: KeyName<'_>) -> StoreError {
-        // A metadata entry, such as a marker, holds no key that would be worth recovering.
+        // A metadata entry, such as a migration marker, holds no key that would be worth
+        // recovering.
         if is_metadata_entry(name.as_str()) {
             return StoreError::NotFound;
         }

@@ -66,9 +66,9 @@ impl TransitKeyPaths {
 
     /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key.
     ///
-    /// The transit service may itself be a Keswick cluster, whose data is encrypted with *root
-    /// keys*. If `required` is given, a request header asks that cluster for the IDs of the root
-    /// keys that it needs in order to start, and `required` records them. Vault ignores the header.
+    /// The transit service may itself be a Keswick cluster. If `required` is given, a request
+    /// header asks that cluster for the IDs of the [root keys](keswick_crypto::at_rest::RootKey)
+    /// that it needs in order to start, and `required` records them. Vault ignores the header.
     pub(super) async fn unwrap(
         &self,
         api: &Api,

@@ -15,8 +15,8 @@ use super::transit::TransitKeyPaths;
 pub struct VaultWrappingKey {
     api: Api,
     transit: TransitKeyPaths,
-    /// The transit service may itself be a Keswick cluster, whose data is encrypted with *root
-    /// keys*. Each `unwrap` records here which of them that cluster needs in order to start. A node
+    /// The transit service may itself be a Keswick cluster. Each `unwrap` records here which
+    /// [root keys](keswick_crypto::at_rest::RootKey) that cluster needs in order to start. A node
     /// uses them to detect that it depends on its own cluster. Stays empty with a real Vault.
     required_root_keys: RequiredRootKeys,
 }

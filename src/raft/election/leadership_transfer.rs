@@ -2,9 +2,9 @@
 //! full.
 //!
 //! The leader picks the next leader (the *transferee*), pauses its writes until the transferee has
-//! the whole log, and stops its heartbeats. Voters refuse to vote during the *lease*, a fixed time
-//! after the leader's last message. The leader therefore asks them to forget their leader, or else
-//! waits for the lease to expire. Finally it asks the transferee to campaign.
+//! the whole log, and stops its heartbeats. Voters refuse to vote during the
+//! [leader lease](crate::settings::Timing::lease). The leader therefore asks them to forget their
+//! leader, or else waits for the lease to expire. Finally it asks the transferee to campaign.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
-//! Pre-vote: before a node campaigns, it asks the voters whether they would vote for it and can
-//! reach it. The voters promise nothing, and no new term begins (Ongaro's thesis on Raft, 9.6).
-//!
-//! The *lease* is the time after a leader's last message in which a voter votes for no other node.
+//! The *pre-vote*, a trial election: before a node campaigns, it asks the voters whether they would
+//! vote for it and can reach it. The voters promise nothing, and no new term begins (Ongaro's
+//! thesis on Raft, 9.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +28,7 @@ pub(crate) fn pre_vote_timeout(lease: Duration) -> Duration {
     lease.max(2 * REACH_CANDIDATE_TIMEOUT)
 }
 
-/// Result of a pre-vote (trial election).
+/// Result of a pre-vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum PreVoteOutcome {
     /// A majority would vote for this node.
@@ -76,7 +75,8 @@ impl Electorate {
     }
 
     /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`.
-    /// `lease` is the leader's lease, and `refusals` is the number of consecutive failed pre-votes.
+    /// `lease` is the leader's [lease](crate::settings::Timing::lease), and `refusals` is the
+    /// number of consecutive failed pre-votes.
     pub(crate) async fn run_pre_vote(
         &self,
         dialer: &Dialer,

@@ -1,11 +1,12 @@
 //! Bootstraps a cluster automatically, and ensures that this happens only once.
 //!
 //! Each data directory gets a random node ID, so a node that lost its disk is unknown to its
-//! cluster. A fresh node (one without data) queries all founders, the initial members in the
-//! configuration. If *all* of them respond and are fresh, the founder with the smallest name
-//! bootstraps the cluster with their node IDs. A single founder that has data or doesn't respond
-//! prevents this, because it may hold an existing cluster. A second cluster can thus only arise
-//! after all founders have lost their disks, when nothing is left to conflict with.
+//! cluster. A *fresh* node (one without data, which has never been part of a cluster) queries all
+//! *founders*, the initial members in the configuration. If all of them respond and are fresh, the
+//! founder with the smallest name bootstraps the cluster with their node IDs. A single founder that
+//! has data or doesn't respond prevents this, because it may hold an existing cluster. A second
+//! cluster can thus only arise after all founders have lost their disks, when nothing is left to
+//! conflict with.
 //!
 //! A node whose volume is not mounted also looks fresh. A founder therefore prevents the automatic
 //! bootstrap if it has evidence of an earlier cluster: `cluster.id` in its configuration, or a
@@ -38,7 +39,8 @@ use crate::settings::wildcard_addresses::check_address;
 use crate::transport::dial::Dialer;
 use crate::view::{OtherCopies, until_view_changes};
 
-/// Pause between two *rounds*. In each round, a node without data queries all initial members.
+/// Pause between two *bootstrap rounds*. In each round, a node without data queries all initial
+/// members.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);
 
 /// Result of querying one initial member.

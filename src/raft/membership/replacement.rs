@@ -1,12 +1,11 @@
 //! Replaces a member that has lost its disk with the empty node at its address.
 //!
 //! The node ID is stored on the disk, so the new node has the member's name, but another ID. The
-//! former member, its *predecessor*, is removed, and the new node is admitted with the same role:
-//! voter or learner.
+//! former member is removed, and the new node is admitted with the same role: voter or learner.
 //!
-//! The removal also erases the predecessor's role. The role is therefore first *announced*: it is
-//! written to the replicated state under the ID of the new node. If the replacement is interrupted,
-//! a repeated command finds the role there.
+//! The removal also erases the former member's role. The role is therefore first written to the
+//! replicated state under the ID of the new node. If the replacement is interrupted, a repeated
+//! command finds the role there.
 
 use keswick_state_machine::{SiteChange, State};
 
@@ -92,8 +91,8 @@ impl Membership {
     }
 
     /// Returns whether `node` becomes a voter although no promotion was announced for it. It does
-    /// unless it was announced as a learner, or all voters are at other sites. A site is a group of
-    /// members in one location, and a voter without a site matches every site.
+    /// unless it was announced as a learner, or all voters are at other sites. A voter without a
+    /// site matches every site.
     fn votes_by_default(&self, node: &NodeDescription, state: &State) -> bool {
         let sites = state.sites();
         let is_at_same_site = |voter| {

@@ -1,9 +1,9 @@
-//! Changes the roles of members, so that the voters can move to another site (a group of members in
-//! one location). This covers demotions, transfers of leadership, and the promotions after a
-//! *takeover*, in which the learners of one site continue the cluster without a lost site.
+//! Changes the roles of members, so that the voters can move to another
+//! [site](keswick_state_machine::Sites). This covers demotions, transfers of leadership, and the
+//! promotions after a takeover.
 //!
 //! A change of the voters takes two log entries, and the first one is the same for a demotion and
-//! for a removal. The leader therefore *announces* a demotion beforehand, by writing it to the
+//! for a removal. The leader therefore announces a demotion beforehand, by writing it to the
 //! replicated state. If the change is interrupted, the announcement tells the next leader that the
 //! former voter stays as a learner.
 

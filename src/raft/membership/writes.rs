@@ -1,7 +1,7 @@
 //! Reports to the current request which steps of a membership change may have taken effect.
 //!
 //! A client's request tracks its writes, so that an error can say whether anything has changed. A
-//! write counts as "may have taken effect" until it is *settled* with a definite outcome.
+//! write counts as "may have taken effect" until it is [settled](keswick_base::effects::Write).
 
 use keswick_base::effects::Write;
 

@@ -1,8 +1,7 @@
 //! Finds out whether a majority has the disk space for a change, before the leader appends it. An
 //! entry that waits for space would take effect long after its request has failed.
 //!
-//! A disk counts as full while it still has a reserve. Only revocations, which are changes that
-//! take access away, may use that reserve.
+//! A disk counts as full while it still has a reserve. Only revocations may use that reserve.
 
 use keswick_base::disk_budget::DiskUse;
 use keswick_base::limits::APPEND_BYTES_MAX;

@@ -1,7 +1,4 @@
 //! What this node knows about the other members, and how it asks them.
-//!
-//! A *site* is a group of members at one location. A *clock probe* is a periodic call that requests
-//! a member's time.
 
 mod disk_space;
 pub(crate) mod keystore_probe;
@@ -52,7 +49,8 @@ pub struct Peers {
     known_time: Published<Option<KnownTime>>,
     /// How far this node's state had progressed at earlier times. Gives the age of a change.
     checkpoints: Checkpoints,
-    /// For each site that lags behind this node, a log entry that it lacks, and since when.
+    /// For each [site](keswick_state_machine::Sites) that lags behind this node, a log entry that
+    /// it lacks, and since when.
     missing_entries: Published<MissingEntries>,
     /// Handles other nodes' checks that this node uses the same external keystore.
     keystore_probe: OnceLock<ProbeHandler>,

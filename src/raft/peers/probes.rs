@@ -2,8 +2,8 @@
 //! paused, and logs if its clock differs. Also determines the time on which a majority of the
 //! members agrees.
 //!
-//! A *probe* is one call that requests a member's clock. A process is *paused* while it doesn't run
-//! at all, for example because its virtual machine is suspended.
+//! A *clock probe* is one call that requests a member's clock. A process is *paused* while it
+//! doesn't run at all, for example because its virtual machine is suspended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -166,7 +166,7 @@ impl Peers {
         // entries that this node has applied after the member's response.
         let applied = self.local.applied_index();
         let statuses = self.query_settings().await;
-        // Note which sites (groups of members at one location) lag behind this node.
+        // Note which sites lag behind this node.
         self.record_site_progress(applied);
         statuses
     }

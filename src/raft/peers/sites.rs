@@ -1,8 +1,8 @@
 //! Tracks how far the other sites are behind this node.
 //!
-//! A site is a group of members at one location. If it takes over from a lost site, it continues
-//! from the newest log among its members. A site therefore has an entry as soon as one of its
-//! members has applied it.
+//! If a [site](keswick_state_machine::Sites) takes over from a lost site, it continues from the
+//! newest log among its members. A site therefore has an entry as soon as one of its members has
+//! applied it.
 //!
 //! To express a lag in seconds, this node remembers one entry that the site lacks, and when it
 //! noticed that. The lag grows until the site has that entry.

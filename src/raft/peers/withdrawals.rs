@@ -45,8 +45,7 @@ pub enum Withdrawal<'a> {
 struct Progress {
     /// Revision of the last change to key versions and removed keys.
     revision: u64,
-    /// Epoch (generation number) of the oldest root key in use. It rises when a rotation of the
-    /// root key ends.
+    /// Epoch of the oldest root key in use. It rises when a rotation of the root key ends.
     oldest_epoch: Option<Epoch>,
 }
 

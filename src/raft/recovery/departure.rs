@@ -1,12 +1,8 @@
-//! Detects when this node has been removed or excluded from the cluster, or rejects its leader, and
-//! stores that for the next start.
+//! Detects when this node has been removed or [excluded](keswick_storage::Departure::Excluded) from
+//! the cluster, or rejects its leader, and stores that for the next start.
 //!
 //! The leader notifies a removed node once. That call can be lost, so a node without contact to a
-//! quorum also polls the members.
-//!
-//! A node is *removed* by an ordinary membership change, and *excluded* by a disaster recovery that
-//! continues the cluster without it. It *rejects* a leader whose log contradicts the entries that
-//! it has committed.
+//! quorum also polls the members. Each case is a [kind of departure](keswick_storage::Departure).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

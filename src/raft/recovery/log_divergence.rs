@@ -5,8 +5,8 @@
 //! of the newest keys. It also serves no keys, because other nodes may hold different ones.
 //!
 //! A leader is identified by its [`Vote`], which consists of its term and its node ID. This module
-//! also tracks whether a disaster recovery has *excluded* this node, that is, has continued the
-//! cluster without it. An excluded node rejects every leader for good.
+//! also tracks whether a disaster recovery has [excluded](keswick_storage::Departure::Excluded)
+//! this node. An excluded node rejects every leader for good.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,9 +1,8 @@
 //! Disaster recovery, and the checks that stop a node which no longer belongs to its cluster.
 //!
-//! A node stops serving keys in three cases. It was *removed* by an ordinary membership change. It
-//! was *excluded*: a disaster recovery has continued the cluster without it, for good. Or it
-//! *rejects its leader*, whose log contradicts entries that this node has committed. Each case is a
-//! [`Departure`], which is stored in the data directory so that it outlasts a restart.
+//! A node stops serving keys if it was removed or [excluded](keswick_storage::Departure::Excluded),
+//! or if it rejects its leader. Each case is a [`Departure`], which is stored in the data directory
+//! so that it outlasts a restart.
 
 pub(crate) mod departure;
 pub(crate) mod duplicate;

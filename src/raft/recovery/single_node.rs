@@ -1,5 +1,5 @@
 //! Disaster recovery: makes one node the only voter after most of the cluster's disks were lost, or
-//! the site (location) that had the voters.
+//! the [site](keswick_state_machine::Sites) that had the voters.
 //!
 //! No majority is left to change the membership, so the change is written directly into the stopped
 //! node's log. All entries in that log become committed, even those that no majority had confirmed,

@@ -1,7 +1,7 @@
 //! Checks that a site may take over from a site that is lost.
 //!
-//! A site is a group of members in one location. Normally one site has the voters, and the members
-//! of the other site are learners. In a takeover, one of those learners becomes the only voter, and
+//! Normally one site has the voters, and the members of the other site are learners. In a
+//! [takeover](keswick_state_machine::Sites), one of those learners becomes the only voter, and
 //! excludes the members of the lost site for good (`super::single_node`).
 //!
 //! A learner can't tell a lost site from a cut link, so only the operator starts a takeover. These

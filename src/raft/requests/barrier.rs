@@ -1,10 +1,9 @@
-//! Read barriers: the leader confirms that it is still the leader, and a node waits until it has
-//! applied everything that the leader has committed.
+//! Implements the [read barrier](crate::Reads::read_barrier).
 //!
 //! A barrier has three steps. The node asks the leader for the *read index*, up to which entries
 //! may have been acknowledged. The leader confirms its leadership with a quorum, and responds. The
 //! node then waits until it has applied the log up to that index. Concurrent callers share one
-//! execution, which is called a *round*.
+//! execution.
 //!
 //! Two more steps matter after a start or an interruption. The node waits until it has verified
 //! that the leader's log matches its own, and then records its contact with the quorum.

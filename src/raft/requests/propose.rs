@@ -2,7 +2,8 @@
 //!
 //! Each proposal has a request ID, so a retry takes effect only once. The client must also learn
 //! whether a failed request may have changed something. Each attempt is therefore recorded as a
-//! [`Write`], and *settled* once it is certain whether it took effect.
+//! [`Write`], and [settled](keswick_base::effects::Write) once it is certain whether it took
+//! effect.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,8 +16,8 @@ const ROUND_WAITERS_MAX: usize = 16 << 10;
 /// Result of one shared query.
 type RoundResult<T> = Result<T, ClusterError>;
 
-/// Shares one query among all waiting callers. Each execution is a *round*. Clones share their
-/// state.
+/// Shares one query among all waiting callers. Each execution is a *query round*. Clones share
+/// their state.
 pub(crate) struct QueryBatcher<T>(mpsc::Sender<oneshot::Sender<RoundResult<T>>>);
 
 impl<T> Clone for QueryBatcher<T> {

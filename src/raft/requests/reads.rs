@@ -2,9 +2,10 @@
 //! request.
 //!
 //! A node without contact to a quorum keeps serving for the time `cluster.stale_reads`. The leader
-//! writes each member's setting to the replicated state, in a *member record*, so that the others
-//! know when that member has certainly stopped serving. A node therefore never serves for longer
-//! than its record says, even if its setting has been raised since.
+//! writes each member's setting to the replicated state, in a
+//! [member record](keswick_state_machine::MemberRecord), so that the others know when that member
+//! has certainly stopped serving. A node therefore never serves for longer than its record says,
+//! even if its setting has been raised since.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,8 +121,8 @@ impl Reads {
         ))
     }
 
-    /// Waits until this node has applied every change that any node acknowledged before this call.
-    /// Afterwards, a record that is missing locally doesn't exist.
+    /// Runs a *read barrier*: waits until this node has applied every change that any node
+    /// acknowledged before this call. Afterwards, a record that is missing locally doesn't exist.
     ///
     /// # Errors
     ///

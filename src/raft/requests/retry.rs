@@ -187,8 +187,8 @@ fn is_leader_unavailable(error: &ClusterError) -> bool {
 mod tests {
     use super::*;
 
-    /// Retries stop after more than 10 s of failures (`PROPOSE_TIMEOUT`). A gap of more than 20 s
-    /// between two failures starts the count again.
+    /// Retries stop after more than 10 s of failures (`PROPOSE_TIMEOUT`). An interruption of more
+    /// than 20 s between two failures starts the count again.
     #[test]
     fn retries_stop_only_after_continuous_failures() {
         let start = Instant::now();
@@ -219,7 +219,7 @@ mod tests {
             let silence = Duration::from_secs(seconds);
             assert_eq!(failures.record(1, silence, after(seconds)), should_give_up);
         }
-        // The gap of 15 s alone would not end the series.
+        // The interruption of 15 s alone would not end the series.
         let short_silence = Duration::from_millis(500);
         assert!(
             !failures.record(1, short_silence, after(26)),

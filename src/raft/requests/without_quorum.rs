@@ -131,7 +131,7 @@ impl ReadsWithoutQuorum {
                 .limited_get_log_entries(last_read.index + 1, last.index + 1)
                 .await
                 .ok()?;
-            // A gap means that the log was changed while it was being read.
+            // A hole means that the log was changed while it was being read.
             if entries.first()?.log_id.index != last_read.index + 1 {
                 return None;
             }

@@ -1,11 +1,10 @@
-//! Erases *old records* from this node's disk. These are records encrypted with an old root key,
-//! and leftovers of purged keys. Erasing them ensures that an old root key decrypts nothing, and
-//! that a purged key can't be recovered.
+//! Erases [old records](keswick_storage::OldRecordLocation) from this node's disk. Erasing them
+//! ensures that an old root key decrypts nothing, and that a purged key can't be recovered.
 //!
-//! The node deletes old log entries and Raft snapshots, and rewrites its database
-//! (`storage::renewal`, which calls a rewrite a *renewal*). This briefly blocks disk
-//! writes, so nodes take turns, and a node takes its turn only while the other voters form a
-//! majority. The leader goes last, and transfers leadership before its turn.
+//! The node deletes old log entries and Raft snapshots, and rewrites its database in a renewal
+//! (`storage::renewal`). This briefly blocks disk writes, so nodes take turns, and a node takes its
+//! turn only while the other voters form a majority. The leader goes last, and transfers leadership
+//! before its turn.
 //!
 //! A node also rewrites its database when that makes it much smaller.
 

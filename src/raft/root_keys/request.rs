@@ -1,10 +1,10 @@
-//! Lets a restarted member fetch root keys and key shares from other members.
+//! Lets a restarted member fetch root keys and [key shares](keswick_crypto::at_rest::KeyShare) from
+//! other members.
 //!
 //! This module only sends and receives the messages. Their content is handled by the code that
 //! manages the root keys.
 //!
-//! The root key encrypts the stored records. It may be split into *key shares*, which their holders
-//! enter on a node. A node is *sealed* while it lacks the root key, and runs no Raft in that time.
+//! A [sealed node](keswick_base::phase::Phase::Sealed) runs no Raft.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

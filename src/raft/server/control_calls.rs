@@ -2,7 +2,7 @@
 //! membership changes.
 //!
 //! Every handler first authenticates the calling node. `caller` accepts any node with a trusted
-//! certificate, unless a *disaster recovery* has excluded it by continuing the cluster without it.
+//! certificate, unless a disaster recovery has [excluded](keswick_storage::Departure::Excluded) it.
 //! `calling_member` and `ensure_member` also require that the node is a member.
 
 use std::sync::Arc;
@@ -56,7 +56,6 @@ impl ControlService for NodeServer {
 
         let description = self.control.describe().await;
         let settings = description.settings;
-        // A *fresh* node has never been part of a cluster.
         let state = if description.is_fresh {
             State::Fresh
         } else {
@@ -326,7 +325,6 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::PreVoteRequest>,
     ) -> Result<Response<proto::PreVoteResponse>, Status> {
-        // A pre-vote is a trial election: the candidate asks whether this node would vote for it.
         let candidate = self.caller(&request)?;
         let request = request.into_inner();
         let last_log_id = request.last_log_id.map(convert::log_id_from);

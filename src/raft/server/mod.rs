@@ -5,11 +5,7 @@
 //! calling, what that node may do, and whether the leader's entries match this node's log and fit
 //! on its disk.
 //!
-//! A *disaster recovery* continues a cluster without its lost members, and *excludes* them for
-//! good. A *revocation* is an operation that takes rights away, such as the deletion of a policy.
-//!
-//! A *join secret* admits a node to the cluster without giving it the root key, which encrypts the
-//! stored keys.
+//! A *revocation* is an operation that takes rights away, such as the deletion of a policy.
 
 mod control_calls;
 mod raft_calls;
@@ -200,9 +196,9 @@ impl NodeServer {
     /// Returns the caller of a Raft call like [`Self::peer`]. Also rejects a non-member that has
     /// seen fewer exclusions than this node.
     ///
-    /// The members that a disaster recovery has excluded may live on as a cluster, and add new
-    /// nodes, whose IDs are not excluded. Such a node is recognized by its lower count of
-    /// exclusions, which each Raft call states in a header.
+    /// The members that a disaster recovery has [excluded](keswick_storage::Departure::Excluded)
+    /// may live on as a cluster, and add new nodes, whose IDs are not excluded. Such a node is
+    /// recognized by its lower count of exclusions, which each Raft call states in a header.
     fn raft_peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
         let peer = self.peer(request)?;
         let own_exclusions = self.storage.applied().load().state.excluded_count();
@@ -230,8 +226,8 @@ impl NodeServer {
     }
 
     /// Checks that `peer` may change policies, as a leader or with a proposal. Its certificate must
-    /// prove that it has a root key: the join secret, which admits a node to the cluster, is not
-    /// enough.
+    /// prove that it has a root key: the [join secret](keswick_crypto::at_rest::JoinSecret), which
+    /// admits a node to the cluster, is not enough.
     fn ensure_may_change_policies(&self, peer: &Peer) -> Result<(), Status> {
         if !self.tls.has_root_key(peer) {
             return Err(no_common_root_key());
@@ -294,7 +290,7 @@ impl NodeServer {
     /// - Blank entries and memberships are always written. A new leader serves nothing until its
     ///   blank entry is committed.
     /// - Revocations, and commands that former leaders wrote, are written if they fit into the
-    ///   reserve. So are all commands in front of them, because the log can't have gaps.
+    ///   reserve. So are all commands in front of them, because the log can't have holes.
     async fn first_entry_without_space(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,

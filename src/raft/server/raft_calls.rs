@@ -1,7 +1,7 @@
 //! Serves openraft's own calls, and validates them before passing them on.
 //!
-//! A *feature level* is the set of formats and rules that the cluster uses. From a certain level
-//! on, a node that sends policy changes must prove with its certificate that it has a root key.
+//! From a certain [feature level](keswick_state_machine::Level) on, a node that sends policy
+//! changes must prove with its certificate that it has a root key.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! gRPC service through which nodes exchange root key shares while the cluster is being unsealed.
+//! gRPC service through which nodes exchange [key shares](keswick_crypto::at_rest::KeyShare) while
+//! the cluster is being unsealed.
 //!
-//! A root key can be split into *shares*, which their holders enter on a node. A node is *sealed*
-//! until it has obtained its root key. A running node serves the shares through its
-//! `NodeServer`, and a sealed node through [`SealedServer`].
+//! A running node serves the shares through its `NodeServer`, and a
+//! [sealed node](keswick_base::phase::Phase::Sealed) through [`SealedServer`].
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -103,8 +103,8 @@ impl SealedServer {
 
 /// Service that rejects every call because the node is sealed.
 ///
-/// It must not return "unimplemented". If a node of the previous release requests a pre-vote (trial
-/// election), it would count that response as a granted pre-vote.
+/// It must not return "unimplemented". If a node of the previous release requests a
+/// [pre-vote](crate::election::pre_vote), it would count that response as a granted pre-vote.
 #[derive(Clone)]
 struct SealedFallback;
 

@@ -10,8 +10,7 @@
 //! and a member with a full disk ([`full_member`]).
 //!
 //! As in openraft, a [`Vote`] is a term together with the node that leads or campaigns in it, so it
-//! identifies one leadership. A *read barrier* is the round of heartbeats with which a leader
-//! confirms its leadership before a linearizable read.
+//! identifies one leadership.
 
 #![expect(clippy::result_large_err, reason = "openraft defines the errors")]
 
@@ -64,9 +63,9 @@ pub(crate) use lost_entries::LogLossTracker;
 use silence::SilenceTracker;
 
 /// How long a candidate waits for objections from other voters if it, or the node that voted for
-/// it, has just started. A voter *objects* if it knows that the candidate has lost data, for
-/// example because the candidate's disk is an older copy. A running voter responds within this
-/// time.
+/// it, has just started. A voter *objects to a candidate* if it knows that the candidate has lost
+/// data, for example because the candidate's disk is an older copy. A running voter responds within
+/// this time.
 const OBJECTION_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Lowest speed at which a Raft snapshot is sent within its timeout, in bytes per second.
@@ -135,8 +134,9 @@ pub(crate) struct NodeClient {
     log_loss: Arc<LogLossTracker>,
     applied: Published<AppliedState>,
     write_delay: WriteDelay,
-    /// Whether this client has made a call. Used to recognize the heartbeat of a read barrier,
-    /// which openraft sends as the first call of a new client.
+    /// Whether this client has made a call. Used to recognize the heartbeat of a
+    /// [read barrier](crate::Reads::read_barrier), which openraft sends as the first call of a new
+    /// client.
     has_called: bool,
     /// Speeds up a new leader's search for the end of the member's log.
     search_interrupter: SearchInterrupter,
@@ -446,10 +446,9 @@ impl NodeClient {
     }
 
     /// Wraps `message` in a request, with a header that counts the nodes that this cluster has
-    /// excluded.
+    /// [excluded](keswick_storage::Departure::Excluded).
     ///
-    /// A disaster recovery continues a cluster without its lost members, and *excludes* them. If
-    /// those members live on as a cluster, their count is lower, so a receiver can reject their
+    /// If those nodes live on as a cluster, their count is lower, so a receiver can reject their
     /// calls.
     fn request<T>(&self, message: T, timeout: Duration) -> tonic::Request<T> {
         let mut request = request_with_timeout(message, timeout);

@@ -1,5 +1,6 @@
-//! Mutual TLS between nodes. Only nodes that hold one of the cluster's root keys or join secrets
-//! are admitted.
+//! Mutual TLS between nodes. Only nodes that hold one of the cluster's
+//! [root keys](keswick_crypto::at_rest::RootKey) or
+//! [join secrets](keswick_crypto::at_rest::JoinSecret) are admitted.
 //!
 //! Each node derives a certificate authority (CA) from that secret; see [`Authority`]. It uses the
 //! CA to issue its own certificate, and renews the certificate while running. The certificate's
@@ -12,8 +13,8 @@
 //! Only TLS 1.3 is supported. Sessions are not resumed, because that would skip the certificate
 //! checks.
 //!
-//! The *root key* encrypts the stored keys. A *join secret* only admits a node to the cluster, so a
-//! certificate also carries proofs of the root keys that its node has; see [`root_key_proofs`].
+//! A join secret only admits a node to the cluster, so a certificate also carries proofs of the
+//! root keys that its node has; see [`root_key_proofs`].
 
 mod authority;
 mod node_uri;

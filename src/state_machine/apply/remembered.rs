@@ -172,11 +172,11 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::ChangeEssentialKey { .. }
         | Op::ChangeSites { .. }
         | Op::EndRestore { .. } => true,
-        // These operations are safe to repeat. A key or a claim (lock on a key name) stores the
-        // request ID that created it, so a repeated creation is recognized. When the key or claim
-        // is removed, an outcome is remembered for that ID. The other operations name their exact
-        // target: an epoch, ciphertext, restore, migration, lock holder or key. If a repetition
-        // changes a member record, the leader corrects the record.
+        // These operations are safe to repeat. A key or a claim stores the request ID that created
+        // it, so a repeated creation is recognized. When the key or claim is removed, an outcome is
+        // remembered for that ID. The other operations name their exact target: an epoch,
+        // ciphertext, restore, migration, lock holder or key. If a repetition changes a member
+        // record, the leader corrects the record.
         Op::Bootstrap { .. }
         | Op::CreateKey { .. }
         | Op::CreateCopy { .. }

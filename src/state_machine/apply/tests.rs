@@ -154,8 +154,8 @@ proptest! {
         }
     }
 
-    /// The *delete epoch* counts key deletions, restores and migration steps. The cache of
-    /// decrypted keys assumes that a name refers to the same key while that counter is unchanged.
+    /// The cache of decrypted keys assumes that a name refers to the same key while the
+    /// [delete epoch](crate::State::delete_epoch) is unchanged.
     #[test]
     fn a_name_refers_to_the_same_key_until_the_delete_epoch_changes(proposals in proposals()) {
         let mut state = State::default();

@@ -1,5 +1,5 @@
-//! Tests that every state survives a round trip through an image, and that all corruption is
-//! detected. An *image* is a serialized state, as stored in a snapshot.
+//! Tests that every state survives a round trip through an [image](crate::image), and that all
+//! corruption is detected.
 
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::{RootKey, SNAPSHOT_RANDOM_BYTES, Sealer, SnapshotHeader};

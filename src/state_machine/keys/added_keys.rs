@@ -1,19 +1,16 @@
-//! Added keys: removed keys that have become part of another key with the same name, which then
-//! decrypts their ciphertexts.
+//! Operations on [added keys](crate::RemovedStage::Added), which are also called parts.
 //!
-//! An added key is also called a *part*, and the other key is its *owner*. Parts don't nest. When a
-//! key is added to an owner, its own parts become parts of that owner, too.
+//! Parts don't nest. When a key is added to an owner, its own parts become parts of that owner,
+//! too.
 //!
 //! Every key has its own HMAC key, but can use that of one of its parts instead, so that the HMACs
-//! of a removed key stay valid. That part then *provides* the HMAC key. Keys of the same name have
-//! different IDs: a key's ID is that of the request that created it.
+//! of a [removed key](crate::RemovedKeyRecord) stay valid. That part then *provides* the HMAC key.
 //!
 //! For example, key A is added to key B, which switches to the HMAC key of A. Later, B is removed
 //! and added to key C. Both A and B are then parts of C. If C switches to the HMAC key that B used,
 //! it gets that of A, the *HMAC source* of B.
 //!
-//! A *removed* key is deleted, but still stored so that it can be restored. Its [`RemovedStage`] is
-//! `Kept` until it is added to another key.
+//! The [`RemovedStage`] of a removed key is `Kept` until it is added to another key.
 
 use keswick_crypto::version_mark::FIRST_VERSION;
 
@@ -52,13 +49,13 @@ impl State {
     /// provided its HMAC key when it was removed, or else `key_id` itself.
     fn hmac_source(&self, name: &str, key_id: RequestId, stage: RemovedStage) -> RequestId {
         let source = match stage {
-            // The removed key still owns its parts, so look for the source among them.
+            // The removed key still owns its parts, so look for the HMAC source among them.
             RemovedStage::Kept { .. } => self
                 .added_keys(name, key_id)
                 .find_map(|(id, part)| part.provides_hmac_key().then_some(id)),
             RemovedStage::Added { .. } => None,
-            // The stage names the source. Check that the source is still a part of the same owner,
-            // because an import from a snapshot file may have left it out.
+            // The stage names the HMAC source. Check that the source is still a part of the same
+            // owner, because an import from a snapshot file may have left it out.
             RemovedStage::AddedWithHmacOf { to, hmac_of } => {
                 let source = self.removed_record(name, hmac_of);
                 source

@@ -5,10 +5,8 @@
 //! name of a key. A key can take the name of an alias, and the alias then still refers to its own
 //! key.
 //!
-//! A *removed* key was deleted but can still be restored, and keeps its aliases. A new key can take
-//! its name in the meantime. Keys that have had the same name are told apart by their ID, which is
-//! the ID of the request that created the key. A removed key can also be *added* to another key of
-//! the same name: it becomes a part of that key, which then decrypts its ciphertexts.
+//! A [removed key](crate::RemovedKeyRecord) keeps its aliases. A new key can take its name in the
+//! meantime.
 
 use std::cmp::Reverse;
 use std::ops::Bound;

@@ -1,9 +1,7 @@
 //! Attributes of a key: description, tags, aliases and protection against deletion. They require
 //! feature level 3.
 //!
-//! A key is either *current*, or *removed*: deleted, but still restorable. A parameter `key:
-//! RequestId` is the ID of the request that created the key, which tells it apart from other keys
-//! that had the same name.
+//! A parameter `key: RequestId` is the [key ID](crate::RequestId).
 //!
 //! The record is stored under the name and the ID of its key ([`removed_id`]), even while the key
 //! is current. It thus stays with the key when the key is removed and restored. Attributes are not
@@ -34,7 +32,7 @@ const CLUSTER_BYTES_MAX: usize = 64 << 20;
 /// Bytes that count towards the limits for each record, tag and alias, in addition to its text.
 const OVERHEAD_BYTES: usize = 32;
 
-/// Attributes of a current or removed key.
+/// Attributes of a current or [removed key](crate::RemovedKeyRecord).
 ///
 /// A key that never had attributes has no record, whereas a key whose attributes were all deleted
 /// keeps an empty one. When a snapshot file is merged into the cluster, only keys without a record
@@ -258,7 +256,7 @@ impl Batch<'_> {
     }
 
     /// Checks that the current key `name` exists, and is neither protected against deletion nor
-    /// essential (in use on nodes without a quorum).
+    /// [essential](crate::EssentialMark).
     pub(crate) fn check_deletion_allowed(&self, name: &str) -> Result<(), Rejection> {
         let key = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.check_not_essential(name)?;

@@ -32,9 +32,8 @@ impl Batch<'_> {
         Ok(Outcome::Created)
     }
 
-    /// Permanently deletes the key `name`, unless it is protected. Also deletes its *added keys*:
-    /// earlier keys of the same name that were attached to it, so that it decrypts their
-    /// ciphertexts.
+    /// Permanently deletes the key `name`, unless it is protected. Also deletes its
+    /// [added keys](crate::RemovedStage::Added).
     pub(crate) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.check_deletion_allowed(name)?;

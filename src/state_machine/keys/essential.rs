@@ -1,11 +1,9 @@
-//! Essential keys: keys with which a node also encrypts, and generates data keys and HMACs, while
-//! it has no quorum.
+//! The rules for [essential keys](EssentialMark).
 //!
 //! A node without a quorum learns of no changes, so it may go on encrypting with an essential key
-//! for ever. Neither the key nor one of its versions can therefore be removed. The record that
-//! makes a key essential is its *mark*. The mark is removed in two steps. First it is *ended*, and
-//! each node stops encrypting without a quorum once it has applied that change. The mark is deleted
-//! when all nodes have confirmed this.
+//! for ever. Neither the key nor one of its versions can therefore be removed. The essential mark
+//! is removed in two steps. First it is *ended*, and each node stops encrypting without a quorum
+//! once it has applied that change. The mark is deleted when all nodes have confirmed this.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,16 +18,19 @@ use crate::state::{Record, State};
 pub const ESSENTIAL_KEYS_MAX: usize = 64;
 
 /// Maximum number of names in [`EssentialMark::former_members`]. Further names can be dropped
-/// safely: as long as the list is not empty, the operator must confirm the removal of the mark.
+/// safely: as long as the list is not empty, the operator must confirm the removal of the essential
+/// mark.
 const FORMER_MEMBERS_MAX: usize = 16;
 
-/// The record that makes a key essential.
+/// An *essential mark*: the record that makes a key essential. With an *essential key*, a node also
+/// encrypts, and generates data keys and HMACs, while it has no quorum. With all other keys, such a
+/// node can at most decrypt.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct EssentialMark {
-    /// ID of the request that has ended the mark, or `None` while nodes may rely on it.
+    /// ID of the request that has ended the essential mark, or `None` while nodes may rely on it.
     pub ended_by: Option<RequestId>,
     /// Names of the former members that have never confirmed that they stopped serving, and may
-    /// still rely on the mark.
+    /// still rely on the essential mark.
     pub former_members: Vec<String>,
 }
 
@@ -38,9 +39,9 @@ pub struct EssentialMark {
 pub enum EssentialChange {
     /// Makes the key essential. Holds the ID of the request that created the key.
     Mark(RequestId),
-    /// Stops nodes from relying on the mark. The key still can't be removed.
+    /// Stops nodes from relying on the essential mark. The key still can't be removed.
     End,
-    /// Deletes the mark that the request with this ID has ended.
+    /// Deletes the essential mark that the request with this ID has ended.
     Delete(RequestId),
 }
 
@@ -54,8 +55,8 @@ impl Record for EssentialMark {
 }
 
 impl State {
-    /// Returns the mark of the key `name`, which may have ended, or `None` if the key is not
-    /// essential.
+    /// Returns the essential mark of the key `name`, which may have ended, or `None` if the key is
+    /// not essential.
     pub fn essential_mark(&self, name: &str) -> Option<&EssentialMark> {
         self.essential.get(name)
     }
@@ -69,8 +70,8 @@ impl State {
 }
 
 impl Batch<'_> {
-    /// Applies `change` to the mark of the key `name`. `id` is the ID of the request that asks for
-    /// the change.
+    /// Applies `change` to the essential mark of the key `name`. `id` is the ID of the request that
+    /// asks for the change.
     pub(crate) fn change_essential(
         &mut self,
         id: RequestId,
@@ -82,7 +83,8 @@ impl Batch<'_> {
         match (change, self.state.essential_mark(name).cloned()) {
             (EssentialChange::Mark(key), mark) => {
                 self.check_key(name, key)?;
-                // If the key already has a mark, cancel its end, and keep its former members.
+                // If the key already has an essential mark, cancel its end, and keep its former
+                // members.
                 let mark = EssentialMark {
                     ended_by: None,
                     ..mark.unwrap_or_default()
@@ -92,7 +94,7 @@ impl Batch<'_> {
             // The key is not essential, which is what the request asks for.
             (EssentialChange::End | EssentialChange::Delete(_), None) => {}
             (EssentialChange::End, Some(mut mark)) => {
-                // A mark that has already ended keeps the ID of the first request.
+                // An essential mark that has already ended keeps the ID of the first request.
                 mark.ended_by.get_or_insert(id);
                 self.put(name, mark)?;
             }

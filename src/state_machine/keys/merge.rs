@@ -1,9 +1,7 @@
 //! Applies the operations that add keys and versions from a snapshot file to a running cluster.
 //! They require feature level 3. The import of a key from Vault is such an operation too.
 //!
-//! A key is either *current*, or *removed*: deleted, but still restorable. Keys that have had the
-//! same name are distinguished by their ID, which is the ID of the request that created the key. A
-//! merged key keeps the ID that it has in the snapshot file.
+//! A merged key keeps the ID that it has in the snapshot file.
 
 use keswick_base::limits::{KEY_REMOVED_MAX, KEY_VERSIONS_MAX};
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -21,7 +19,8 @@ use crate::keys::whole_key::{RemovedKey, WholeKey};
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{KeyRecord, Sealed, VersionRecord};
 
-/// A key in [`Op::MergeKeys`](crate::Op::MergeKeys).
+/// A key in [`Op::MergeKeys`](crate::Op::MergeKeys). A *merge* adds the keys and versions of a
+/// snapshot file to a running cluster, which keeps the keys that it already has.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MergedKey {
     /// The key, with the ID that it has in the snapshot file.
@@ -30,7 +29,8 @@ pub struct MergedKey {
     pub versions: Vec<(u32, VersionRecord)>,
 }
 
-/// A [`MergedKey`] without its versions: either a current key or a removed key.
+/// A [`MergedKey`] without its versions: either a current key or a
+/// [removed key](crate::RemovedKeyRecord).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MergedRecord {
     /// The key is imported as a current key.
@@ -117,8 +117,8 @@ impl Batch<'_> {
 
     /// Checks that another removed key named `name` can be stored in the given lifecycle stage.
     ///
-    /// A removed key either stands alone, or was added to another key, its *owner*, which decrypts
-    /// its ciphertexts. The owner must exist, and must not itself be added to a key.
+    /// A removed key either stands alone, or was added to an owner. The owner must exist, and must
+    /// not itself be added to a key.
     fn check_stage(&self, name: &str, stage: RemovedStage) -> Result<(), Rejection> {
         let limit = match stage.added_to() {
             None => KEY_REMOVED_MAX,

@@ -2,17 +2,16 @@
 //!
 //! Five verbs differ here:
 //!
-//! - *Remove* turns the *current* key of a name into a removed key, which can be restored.
+//! - Remove turns the current key of a name into a [removed key](crate::RemovedKeyRecord).
 //!   `deleted_at` is the time of that removal.
 //! - *Delete* discards a current key permanently, without keeping a removed key.
-//! - *Purge* discards a removed key permanently.
+//! - Purge does the same to a removed key.
 //! - *Drop* takes one key's records out of the state. It is a step of the three operations above,
 //!   and of a restore. `Batch::remove` does that for a single record.
-//! - *Erase* makes the nodes rewrite their files, in which dropped records remain until then.
+//! - Erase is what an [erasure](crate::erasure) does to dropped records, which remain in the nodes'
+//!   files until then.
 //!
-//! A removed key can also be *added* to the current key of its name, and is then a *part* of that
-//! key. A `key_id` is the ID of the request that created the key. [`super::removed_keys`] defines
-//! the records.
+//! [`super::removed_keys`] defines the records.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;

@@ -1,17 +1,10 @@
 //! The records of removed keys, and their lookups. [`super::removal`] has the operations on them.
 //!
-//! When a client deletes a key, the key is *removed*: it is kept with all its versions, and can be
-//! restored until its retention period ends. Then it is *purged*, which deletes it permanently. The
-//! fields `State::deleted` and `deleted_at` refer to removed keys, not to purged ones.
+//! The fields `State::deleted` and `deleted_at` refer to removed keys, not to purged ones.
 //!
-//! In the meantime, a client may create a new key with the same name, the *current* key. The
-//! removed key then can't be restored under that name, but it can be *added* to the current key: it
-//! becomes a *part* of that key, its *owner*, which decrypts its ciphertexts from then on. An owner
-//! can also use the HMAC key of one of its parts instead of its own, so that the HMACs of the
-//! removed key stay valid.
-//!
-//! Several removed keys can have the same name. A key's ID (`key_id`) tells them apart: it is the
-//! ID of the request that created the key.
+//! A removed key can't be restored under its name while a current key has that name, but it can be
+//! [added](RemovedStage::Added) to that key. An owner can also use the HMAC key of one of its parts
+//! instead of its own, so that the HMACs of the removed key stay valid.
 //!
 //! Each record is stored under a *record name*, which starts with the key's name as [`Stem`]
 //! formats it:
@@ -22,8 +15,8 @@
 //! ```
 //!
 //! The key material of version 1 is in the key's record, and that of each later version is in a
-//! version record. Version 1 has a version record only if it is disabled, removed or *erased* (its
-//! key material is destroyed), and that record holds only this stage.
+//! version record. Version 1 has a version record only if it is disabled, removed or erased, and
+//! that record holds only this stage.
 
 use std::ops::Bound;
 
@@ -48,7 +41,12 @@ const CLUSTER_REMOVED_RESERVE: usize = 1000;
 /// ID.
 const KEY_DIGITS: usize = 32;
 
-/// The stored record of a removed key, which can still be restored.
+/// The stored record of a removed key. When a client deletes a key, the key is *removed*: it is
+/// kept with all its versions, and can be restored until its retention period ends. Then it is
+/// *purged*, which deletes it permanently.
+///
+/// In the meantime, a client may create a new key with the same name. A name thus has at most one
+/// *current key*, which clients get under that name, and any number of removed keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RemovedKeyRecord {
     /// The key's record at the time of its removal.
@@ -71,8 +69,8 @@ pub enum RemovedStage {
         /// Earliest time at which the key may be purged, in hours on the cluster clock.
         until: u64,
     },
-    /// The key has become part of another key with the same name, which can now decrypt its
-    /// ciphertexts.
+    /// The key is an *added key*: it has become a *part* of another key with the same name, its
+    /// *owner*, which can now decrypt its ciphertexts.
     Added {
         /// ID of the owner.
         to: RequestId,

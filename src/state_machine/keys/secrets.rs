@@ -1,8 +1,8 @@
 //! The rules for KV secrets. A secret has the records of a key, under a name that no key can have
 //! ([`StoredName`]). Secrets require feature level 6.
 //!
-//! Each value that is written to a secret becomes a version. Like a key, a secret is either
-//! *current*, or *removed*: deleted, but still restorable.
+//! Each value that is written to a secret becomes a version. Like a key, a secret is either current
+//! or removed.
 
 use keswick_base::limits::{CLUSTER_SECRET_BYTES_MAX, MANY_SECRET_VERSIONS};
 use keswick_base::stored_name::StoredName;

@@ -1,5 +1,5 @@
-//! Settings of a key: whether it is disabled, and its rotation schedule. Also the *cluster clock*,
-//! a replicated count of hours in which schedules and retention periods are measured.
+//! Settings of a key: whether it is disabled, and its rotation schedule. Also the
+//! [cluster clock](crate::State::hours), in which schedules and retention periods are measured.
 
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,7 @@ impl State {
             .map(|(name, settings)| (name.as_str(), settings))
     }
 
-    /// Returns the cluster clock: the number of hours that the cluster's leaders have counted. It
+    /// Returns the *cluster clock*: the number of hours that the cluster's leaders have counted. It
     /// never goes backward, and is not affected by a wrong wall clock. It stops while the cluster
     /// is down, and while nothing depends on it ([`Self::has_deadlines`]).
     pub fn hours(&self) -> u64 {

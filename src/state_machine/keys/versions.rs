@@ -10,14 +10,11 @@
 //! The first version is stored in the key's record. It has a version record only while it is
 //! disabled, removed or erased, and that record holds only its stage.
 //!
-//! A *secret* (KV secret) is stored like a key, with one version for each of its values.
+//! A KV secret is stored like a key, with one version for each of its values.
 //!
-//! A `key_id` is the ID of the request that created the key, which tells it apart from other keys
-//! that had the same name. A deleted key can be *attached* to the current key of its name (see
-//! `super::added_keys`), which then decrypts its ciphertexts too.
-//!
-//! A version that is no longer needed is first *disabled*, and then *removed*. A removed version
-//! can be restored until its retention period ends. Then its key material is *erased*.
+//! A version that is no longer needed is first *disabled*, and then removed. A removed version can
+//! be restored until its retention period ends. Then its key material is *erased*: destroyed for
+//! good.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -3,9 +3,7 @@
 //! Code that copies or compares keys destructures these types without `..`, so a new field does not
 //! compile until all of that code handles it. `scripts/tidy` checks this.
 //!
-//! A name has at most one *current* key, and can have several *removed* keys, which were deleted
-//! but can still be restored. A removed key can be *added* to another key of its name: it becomes a
-//! part of that key, which then decrypts its ciphertexts. A KV secret is stored like a key.
+//! A KV secret is stored like a key.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +24,7 @@ use crate::outcome::Rejection;
 use crate::record::{KeyKind, KeyRecord, Sealed, VersionRecord, VersionStage};
 use crate::state::State;
 
-/// The current key and the removed keys that share a name.
+/// The current key and the [removed keys](crate::RemovedKeyRecord) that share a name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NamedKeys {
     /// The key that clients use under this name.

@@ -69,7 +69,6 @@ fn a_command_of_a_newer_release_is_preserved_with_its_requirement() {
 /// Covers the operations of feature level 0 that carry a ciphertext.
 #[test]
 fn a_command_reports_its_oldest_root_key_epoch() {
-    // An epoch is the sequence number of a root key.
     const OLD_EPOCH: Epoch = 2;
     const NEW_EPOCH: Epoch = 3;
     // The byte with which the samples fill their dummy ciphertexts.

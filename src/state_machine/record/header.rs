@@ -39,8 +39,8 @@ pub(crate) struct Header {
     /// IDs of the nodes that are permanently excluded from the cluster.
     #[serde(skip)]
     pub(crate) excluded: Vec<u64>,
-    /// The cluster clock: the hours that the leaders have counted. Schedules and retention periods
-    /// are measured with it.
+    /// The [cluster clock](crate::State::hours). Schedules and retention periods are measured with
+    /// it.
     #[serde(skip)]
     pub(crate) hours: u64,
     /// Number of erasures requested so far. Whenever it increases, each node rewrites its files to
@@ -171,7 +171,10 @@ pub enum KeyLocation {
     Migrating(Migration),
 }
 
-/// A migration of all keys. Until it ends, the source keystore has all keys and is authoritative.
+/// A *migration*, which moves all keys from a *source keystore* to a target. Here, one of the two
+/// is the cluster, and the other is an external keystore. Until the migration ends, the source
+/// keystore has all keys and is authoritative. It ends with a *cut-over*, which switches to the
+/// target, or with a *roll-back*, which leaves the keys where they were.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Migration {
     /// Request ID of the proposal that started the migration.
@@ -185,22 +188,22 @@ pub struct Migration {
 /// Phase of a migration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MigrationStep {
-    /// Waiting for earlier claims (locks on key names) to be released. New claims are rejected.
+    /// Waiting for earlier [claims](crate::ClaimRecord) to be released. New claims are rejected.
     Starting,
     /// Keys are being copied. Creations and deletions apply to both keystores.
     Copying,
     /// Both keystores have the same keys, except for names that are currently claimed (locked).
     Complete,
-    /// Waiting for all claims (locks on key names) to be released before switching to the new
-    /// keystore. New claims are rejected.
+    /// Waiting for all claims to be released before switching to the new keystore. New claims are
+    /// rejected.
     CuttingOver,
-    /// Waiting for all claims (locks on key names) to be released before abandoning the new
-    /// keystore. New claims are rejected.
+    /// Waiting for all claims to be released before abandoning the new keystore. New claims are
+    /// rejected.
     RollingBack,
 }
 
 impl MigrationStep {
-    /// Returns whether new claims (locks on key names) are rejected in this phase.
+    /// Returns whether new claims are rejected in this phase.
     pub fn is_draining(self) -> bool {
         matches!(self, Self::Starting | Self::CuttingOver | Self::RollingBack)
     }

@@ -1,10 +1,9 @@
 //! The ID of a record, and the bytes under which the record is stored.
 //!
-//! A *removed* key was deleted, but can still be restored. A KV secret is stored in the same kinds
-//! of records as a key, under a name that no key can have.
+//! A KV secret is stored in the same kinds of records as a key, under a name that no key can have.
 //!
-//! Three functions build the names of records that belong to a key. `KEY_ID` is the ID of the
-//! request that created the key, which tells apart keys that have had the same name.
+//! Three functions build the names of records that belong to a key. `KEY_ID` is the
+//! [key ID](crate::RequestId).
 //!
 //! ```text
 //! version_id            STEM.VERSION           (the version in 8 hex digits)
@@ -55,8 +54,7 @@ pub enum RecordKind {
     Attributes,
     /// A [`MemberRecord`](crate::MemberRecord), stored by hex-encoded node ID.
     Member,
-    /// An [`EssentialMark`](crate::EssentialMark), which lets nodes encrypt with a key even without
-    /// a quorum. It is stored by key name.
+    /// An [`EssentialMark`](crate::EssentialMark). It is stored by key name.
     Essential,
     /// The single [`Sites`](crate::Sites) record, which groups the members by location.
     Sites,

@@ -3,8 +3,8 @@
 //! These types are persisted: never move, remove or retype a field or a variant.
 //!
 //! The first version of a key is stored in its [`KeyRecord`], and each later version in a
-//! [`VersionRecord`]. A KV secret uses the same records. *Sealed* means encrypted with a root key.
-//! The *proposer* is the node that proposed the change to the Raft log.
+//! [`VersionRecord`]. A KV secret uses the same records. The *proposer* is the node that proposed
+//! the change to the Raft log.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{KEY_VERSIONS_MAX, SIGNING_KEY_VERSIONS_MAX};

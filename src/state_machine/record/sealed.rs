@@ -10,8 +10,8 @@ use sha2::{Digest, Sha256};
 
 use super::Digest32;
 
-/// Data encrypted with a root key by [`keswick_crypto::at_rest`]. It is not secret, but doesn't
-/// belong in logs, so `Debug` shows only the length. Clones share the bytes.
+/// *Sealed data*: data encrypted with a root key by [`keswick_crypto::at_rest`]. It is not secret,
+/// but doesn't belong in logs, so `Debug` shows only the length. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Sealed(Arc<[u8]>);
 

@@ -13,8 +13,8 @@ use crate::image;
 use crate::record::{Digest32, Header, KeyLocation, KeyRecord};
 use crate::record_map::Map;
 
-/// Identifies everything that a restore loads, and the location of the keys. A snapshot file is
-/// *current* if it has the digest of the cluster's state.
+/// Identifies everything that a restore loads, and the location of the keys. A *current snapshot
+/// file* is one that has the digest of the cluster's state.
 ///
 /// The digests of the records are added up, so that a file can be read in parts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -63,8 +63,7 @@ impl State {
     /// Returns the SHA-256 digest of the data that is restored from a snapshot file: cluster ID,
     /// root keys, policies, identities, and keys with their versions.
     ///
-    /// Claims (locks on key names) and remembered request outcomes are not included. Reads the
-    /// whole state.
+    /// Claims and remembered request outcomes are not included. Reads the whole state.
     pub fn content_digest(&self) -> Digest32 {
         let header = Header {
             cluster_id: self.header.cluster_id,
@@ -163,9 +162,8 @@ impl State {
     /// Returns the state to save in a snapshot file: the records that a restore loads, and also the
     /// claims and the remembered outcomes of successful requests.
     pub fn for_snapshot(&self) -> Self {
-        // The *cluster clock* counts hours. Key versions, settings and removed keys have deadlines
-        // on that clock, so it must be saved with such records. Otherwise it is reset like the
-        // fields below.
+        // Key versions, settings and removed keys have deadlines on the cluster clock, so it must
+        // be saved with such records. Otherwise it is reset like the fields below.
         let has_records_with_deadlines = self.needs_versions();
         let cluster_clock_hours = if has_records_with_deadlines {
             self.hours()

@@ -60,7 +60,8 @@ pub trait Database: Send + Sync {
     fn sync(&self) -> Result<(), DbError>;
 }
 
-/// An ordered map from keys to small values. Every error means that the database has failed.
+/// A *tree*, which is sled's term for an ordered map from keys to small values. Every error means
+/// that the database has failed.
 pub trait Tree: Send + Sync {
     /// Returns the value of `key`, or `None` if the key doesn't exist.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError>;

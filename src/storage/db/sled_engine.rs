@@ -1,5 +1,4 @@
-//! Implements the engine traits with sled. A *tree* is sled's term for an ordered map in the
-//! database.
+//! Implements the engine traits with sled.
 //!
 //! sled's own sync call doesn't make a write durable. The module `engine_sync` therefore intercepts
 //! that call, performs a real sync, and remembers its errors.

@@ -102,8 +102,8 @@ fn open_and_read<T>(
     result
 }
 
-/// Copies the database's files into a temporary directory. Leaves out the log mirror (a second copy
-/// of the log in the same directory), because sled doesn't read it.
+/// Copies the database's files into a temporary directory. Leaves out the
+/// [log mirror](crate::log::mirror), which is in the same directory, because sled doesn't read it.
 fn copy_database(dir: &DataDir) -> io::Result<ScratchDir> {
     let copy = ScratchDir::create(dir, "trial").map_err(io::Error::other)?;
     for_each_file(&dir.database(), |file| match file.file_name() {

@@ -10,7 +10,8 @@ use super::{DirError, remove_if_exists, replace_file, sync_directory, to_dir_err
 pub enum Departure {
     /// The node was removed from the members.
     Removed,
-    /// A disaster recovery has continued the cluster without the node.
+    /// The node was *excluded*: a *disaster recovery*, which continues a cluster without its lost
+    /// members, has shut the node out for good.
     Excluded,
     /// The node has rejected a leader whose log diverges from its own, and has not followed a
     /// leader since.

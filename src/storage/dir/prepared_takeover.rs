@@ -1,9 +1,5 @@
-//! The file that tells a node to take over from a lost site at its next start. Until then, its
-//! database is unchanged.
-//!
-//! A cluster can span two *sites*, such as data centers, of which one has the voters. If that site
-//! is lost, a node of the other site can *take over*: it continues the cluster with the members of
-//! its own site.
+//! The file that tells a node to [take over](keswick_state_machine::Sites) from a lost site at its
+//! next start. Until then, its database is unchanged.
 //!
 //! An *objection* is a reason against a takeover, which the operator can override with `--force`.
 //! The node may start days after the operator's command, so it repeats the checks. The file lists

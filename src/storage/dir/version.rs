@@ -1,7 +1,7 @@
 //! The file `VERSION`, which states the releases that may use a data directory.
 //!
-//! A release that adds data formats has a higher *feature level*. The content of the file depends
-//! on the level that the data needs:
+//! The content of the file depends on the [feature level](keswick_state_machine::Level) that the
+//! data needs:
 //!
 //! ```text
 //! level 0       keswick data 1

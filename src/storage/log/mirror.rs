@@ -1,4 +1,4 @@
-//! The log mirror: a second copy of the Raft log and the vote, in files that don't depend on the
+//! The *log mirror*: a second copy of the Raft log and the vote, in files that don't depend on the
 //! database engine.
 //!
 //! One corrupted byte can make sled drop hundreds of log entries, or return wrong ones. At startup,

@@ -154,7 +154,7 @@ fn load_committed(
     Ok(witnessed.or(committed))
 }
 
-/// Adds the entries after `purged` to `history`, and checks that they have no gap and agree with
+/// Adds the entries after `purged` to `history`, and checks that they have no hole and agree with
 /// the last `applied` entry. Returns the ID of the last entry, or `purged` if there is none.
 fn load_entries(
     tables: &Tables,

@@ -1,13 +1,14 @@
-//! Trace contexts of the traced proposals that pass through this node's log.
+//! Trace contexts of the traced [proposals](keswick_state_machine::Proposal) that pass through this
+//! node's log.
 //!
 //! A trace context can't be part of the log, whose bytes must be equal on all nodes and in all
 //! versions. This table keeps it by request ID instead, and the leader sends it to followers in the
 //! headers of the message that carries the entry (ADR 15). Proposals that are not in the table
 //! produce no spans.
 //!
-//! A *proposal* is one requested change, and a log entry can hold several. A traced proposal gets
-//! three consecutive spans: `raft.append` until its entry is durable on this node, `raft.commit`
-//! until the entry is about to be applied, and `raft.apply`.
+//! A log entry can hold several proposals. A traced proposal gets three consecutive spans:
+//! `raft.append` until its entry is durable on this node, `raft.commit` until the entry is about to
+//! be applied, and `raft.apply`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

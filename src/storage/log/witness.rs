@@ -1,4 +1,4 @@
-//! The witness file, which records outside the database the vote and the last entry that the
+//! The *witness file*, which records outside the database the vote and the last entry that the
 //! database must have.
 //!
 //! sled treats corruption in its file as the end of the data and opens without the rest, or opens

@@ -296,8 +296,8 @@ fn newest_usable(
                 remove(&file)?;
             }
             Ok(snapshot) => {
-                // A snapshot that ends before the log begins would leave a gap. Older snapshots end
-                // even earlier, so the search stops in either case.
+                // A snapshot that ends before the log begins would leave a hole. Older snapshots
+                // end even earlier, so the search stops in either case.
                 let is_usable = next_index(snapshot.meta.last_log_id) >= next_index(purged);
                 return Ok(is_usable.then_some(snapshot));
             }

@@ -9,8 +9,7 @@
 //! entry created a key, for example, a later attempt to create the same name would now succeed, and
 //! the name would refer to another key than the one that clients have used.
 //!
-//! The mirror is a second copy of the log and the vote. The witness file records the vote and the
-//! last log ID that the node has acknowledged, and so shows whether anything is missing.
+//! The [witness file](crate::log::witness) shows whether anything is missing.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -108,7 +107,7 @@ impl IntactData {
     }
 
     /// Adds an entry, unless it is undecodable, or the same entry or one of a later leader is known
-    /// at that index. Also raises `required` to the entry, so that a gap before it counts as a
+    /// at that index. Also raises `required` to the entry, so that a hole before it counts as a
     /// loss.
     fn add_entry(&mut self, index: u64, encoded: Vec<u8>) {
         let Ok(entry) = parse_entry(&index.to_be_bytes(), &encoded) else {
@@ -122,7 +121,7 @@ impl IntactData {
         }
     }
 
-    /// Returns the entries that follow the base state without a gap.
+    /// Returns the entries that follow the base state without a hole.
     fn log(&self) -> impl Iterator<Item = &(LogId, Vec<u8>)> {
         let mut last = self.base.last_applied;
         (next_index(last)..).map_while(move |index| {

@@ -1,12 +1,12 @@
 //! Opens the database at startup.
 //!
 //! Opening a database writes to it, so a temporary copy is verified first. The copy is checked
-//! against two files outside the database: the witness file, which has the vote and the last log
-//! ID, and the log mirror, a second copy of the log. A corrupted database is rebuilt and verified
-//! again. Only then is the database itself opened.
+//! against two files outside the database: the [witness file](crate::log::witness) and the
+//! [log mirror](crate::log::mirror). A corrupted database is rebuilt and verified again. Only then
+//! is the database itself opened.
 //!
-//! A *renewal* replaces the database of a running node with a rewritten one. If a crash interrupts
-//! it, a second database remains on the disk: the *renewal database*.
+//! If a crash interrupts a [renewal](crate::renewal::Renewal), a second database remains on the
+//! disk: the *renewal database*.
 
 use std::sync::Arc;
 

@@ -9,17 +9,17 @@
 //!
 //! Three operations use `<dir>/recovery/`:
 //!
-//! - A *recovery* (`kes cluster recover`) puts its working copy there while the node is stopped.
-//! - A *renewal* (`storage::renewal`) builds a new database there while the node runs, and
-//!   then swaps it with the old one. A crash can leave either database in the directory. A recovery
+//! - A recovery (`kes cluster recover`) puts its working copy there while the node is stopped.
+//! - A [renewal](crate::renewal::Renewal) builds a new database there while the node runs, and then
+//!   swaps it with the old one. A crash can leave either database in the directory. A recovery
 //!   keeps that database, and puts its working copy into `<dir>/recovery/copy/` instead.
 //! - A start of the node makes its temporary copies there.
 //!
 //! Every release, even an older one, removes `<dir>/recovery/` when the node starts, so a crash
 //! leaves no copy behind for good.
 //!
-//! The *witness file* records the vote and the last log ID that the database must at least have. A
-//! node doesn't start with a database that has less.
+//! A node doesn't start with a database that has less than its [witness file](crate::log::witness)
+//! records.
 
 use std::fs::File;
 use std::io;
@@ -122,9 +122,8 @@ impl DataDirCopy {
         &self.path
     }
 
-    /// Returns the path of a second database that an interrupted renewal (database rewrite) has
-    /// left, or `None` if there is none. The second database may be intact if the current one is
-    /// corrupted.
+    /// Returns the path of a second database that an interrupted renewal has left, or `None` if
+    /// there is none. The second database may be intact if the current one is corrupted.
     pub fn renewal_database(&self) -> Option<PathBuf> {
         has_renewal_database(&self.original).then(|| self.original.join(COPY_DIR))
     }
@@ -226,8 +225,8 @@ pub(crate) fn remove_leftover(dir: &DataDir) -> Result<(), DirError> {
     remove_directory(&dir.path().join(COPY_DIR))
 }
 
-/// Returns whether `recovery/` contains a database left by an interrupted renewal (database
-/// rewrite), as opposed to a recovery. That database may be the only intact copy.
+/// Returns whether `recovery/` contains a database left by an interrupted renewal, as opposed to a
+/// recovery. That database may be the only intact copy.
 pub(crate) fn has_renewal_database(directory: &Path) -> bool {
     // A renewal puts a bare sled database there, whose data file is named `db`. A recovery puts a
     // whole data directory there, in which `db` is a directory.

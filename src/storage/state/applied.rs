@@ -1,6 +1,6 @@
 //! The in-memory state that results from applying the Raft log.
 //!
-//! The state consists of *records*, each of which is one value in the database. Applying an entry
+//! The state consists of records, each of which is one value in the database. Applying an entry
 //! also yields the records that it has changed, which are later written in one atomic *batch*. If
 //! they are too large for a batch, the whole state is written to a new table instead.
 //!

@@ -2,9 +2,9 @@
 //! `storage::state::writer` decides which table is written, and when.
 //!
 //! A state table has the records of the state, and their [`Position`] in the log. The tables are
-//! numbered by *generation*, and one of them is active. A change normally goes to the active table
-//! in one atomic batch. A change that is too large for that is stored by writing the whole state to
-//! the next generation, which then becomes active.
+//! numbered by *table generation*, and one of them is active. A change normally goes to the active
+//! table in one atomic batch. A change that is too large for that is stored by writing the whole
+//! state to the next generation, which then becomes active.
 
 use std::ops::RangeInclusive;
 use std::sync::mpsc::{self, SyncSender};

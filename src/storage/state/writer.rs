@@ -13,9 +13,9 @@
 //! single write then makes active. A crash leaves either the old or the new state, never a
 //! mixture.
 //!
-//! The writes run on the *state thread*, which is separate from the thread that writes the log.
 //! Calls of `reached(Step::…)` do nothing in a server. They let tests stop between two steps. In
-//! the names of the steps, a *tree* is a table, and the *flip* is the switch to the new generation.
+//! the names of the steps, "tree" stands for a table, and the *flip* is the switch to the new
+//! generation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,9 @@ use crate::types::next_index;
 const STATE_WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Writes the applied state to the database. Clones share the writer.
+///
+/// The writes run on the *state thread*, which is separate from the thread that writes the log, and
+/// is the only one that writes the state table.
 #[derive(Clone)]
 pub(crate) struct StateWriter(Arc<Shared>);
 
@@ -243,7 +246,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Records changes for a *renewal*, which copies the database while the node runs.
+    /// Records changes for a [renewal](crate::renewal::Renewal).
     ///
     /// Call this only after the changes are stored. Otherwise the copy could have changes beyond
     /// its log position, and a start would apply them twice.

@@ -1,17 +1,16 @@
 //! Implements openraft's storage of the log and the vote. `storage::log::table` defines the format.
 //!
-//! The disk thread (`storage::disk`) makes all changes in order. An entry or a vote is
-//! acknowledged only after an fsync. The log never has a gap: appending is one atomic batch,
-//! truncating removes the newest entries first, and purging writes the purged position and then
-//! removes the oldest entries first.
+//! The disk thread (`storage::disk`) makes all changes in order. An entry or a vote is acknowledged
+//! only after an fsync. The log never has a hole: appending is one atomic batch, truncating removes
+//! the newest entries first, and purging writes the purged position and then removes the oldest
+//! entries first.
 //!
-//! Each change also updates two files outside the database, which a start uses to detect and repair
-//! lost data: the witness file has the vote and the last log ID, and the mirror has a second copy
-//! of the log.
+//! Each change also updates the [witness file](crate::log::witness) and the
+//! [log mirror](crate::log::mirror), which a start uses to detect and repair lost data.
 //!
-//! To *purge* is to drop the oldest entries, once the stored state includes them. `next_index`
-//! returns the index after a log ID, or 0 for `None`. Calls of `reached(Step::…)` do nothing in a
-//! server. They let tests stop between two steps.
+//! To *purge the log* is to drop the oldest entries, once the stored state includes them.
+//! `next_index` returns the index after a log ID, or 0 for `None`. Calls of `reached(Step::…)` do
+//! nothing in a server. They let tests stop between two steps.
 
 use std::fmt::Debug;
 use std::io;
@@ -592,8 +591,8 @@ fn requirement_of(entry: &Entry) -> Option<MinimumRelease> {
     }
 }
 
-/// Returns the epoch (sequence number) of the oldest root key that encrypts a record in `entry`, or
-/// `None` if it has no encrypted records.
+/// Returns the [epoch](keswick_crypto::at_rest::Epoch) of the oldest root key that encrypts a
+/// record in `entry`, or `None` if it has no encrypted records.
 pub(crate) fn oldest_epoch(entry: &Entry) -> Option<Epoch> {
     match &entry.payload {
         EntryPayload::Normal(command) => command.oldest_epoch(),

@@ -11,7 +11,7 @@ use crate::type_config::Entry;
 /// after they are written.
 const LOG_RECENT_BYTES: usize = 1 << 20;
 
-/// Cache of the newest Raft log entries, without gaps. Clones share the cache.
+/// Cache of the newest Raft log entries, without holes. Clones share the cache.
 #[derive(Clone, Default)]
 pub(crate) struct RecentEntries(Arc<Mutex<EntryCache>>);
 

@@ -4,8 +4,7 @@
 //! start rebuilds a corrupted database from the mirror and a Raft snapshot if nothing is lost, and
 //! keeps the corrupted one in `before-recovery`. A recovery also accepts a loss.
 //!
-//! The witness file records the vote and the last log ID outside the database, so that a start can
-//! tell what is lost.
+//! The witness file lets a start tell what is lost.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -540,8 +540,7 @@ async fn a_kill_before_the_state_is_written_loses_nothing() {
     copy_directory(&folder.path().join("node"), &killed);
     let mut restarted = open(&killed);
     // The state must be current even before Raft runs. A starting node looks up in the state which
-    // root keys (the keys that encrypt stored keys) it needs, and a stale state could name a
-    // retired one.
+    // root keys it needs, and a stale state could name a retired one.
     assert_eq!(content(&mut restarted).await, before);
     let mut initial = StorageHelper::new(&mut restarted.log, &mut restarted.state);
     initial.get_initial_state().await.map(drop).expect("start");

@@ -2,8 +2,8 @@
 //! left unchanged.
 //!
 //! Stored values and snapshot files each have a format version. In addition, a cluster has a
-//! feature level, which decides the formats that its nodes write. The file `VERSION` in the data
-//! directory names the oldest release that supports that level.
+//! feature level. The file `VERSION` in the data directory names the oldest release that supports
+//! that level.
 
 use keswick_state_machine::MinimumRelease;
 use keswick_state_machine::codec::VERSION;
@@ -24,8 +24,8 @@ const SNAPSHOT_VERSION_OFFSET: usize = 8;
 /// Key under which a state table stores its position in the log.
 const STATE_POSITION_KEY: &[u8] = &[0];
 
-/// Modifies the database directly, bypassing the storage. Removes the mirror, a second copy of
-/// the log, because a start would use it to undo the change.
+/// Modifies the database directly, bypassing the storage. Removes the log mirror, because a start
+/// would use it to undo the change.
 fn edit(path: &Path, change: impl FnOnce(&Tables) -> Result<(), DbError>) {
     corruption::remove_mirror(path);
     let dir = DataDir::open(path).expect("directory");

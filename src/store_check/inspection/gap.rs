@@ -1,10 +1,10 @@
-//! Describes a *gap* in a diagnosis: why something about the object store could not be checked.
+//! Describes a skipped check ([`Gap`]) in a diagnosis.
 
 use keswick_http_client::RemoteError;
 use keswick_providers::aws::s3::malformed;
 use serde::{Deserialize, Serialize};
 
-/// The reason why something could not be checked.
+/// A *skipped check*: the reason why something about the object store could not be checked.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Gap {
     /// Class of the cause, which determines the advice and whether to retry.
@@ -44,8 +44,8 @@ pub(crate) enum Obstacle {
     Console,
     /// The bucket doesn't exist, or has no object with the prefix.
     NotFound,
-    /// The object is in a remote tier (another storage service), and the user has not allowed the
-    /// diagnosis to read remote tiers.
+    /// The object is in a remote tier, and the user has not allowed the diagnosis to read remote
+    /// tiers.
     Tier,
     /// The store can't read the object from its remote tier.
     TierFailure,
@@ -58,7 +58,7 @@ pub(crate) enum Obstacle {
 }
 
 impl Gap {
-    /// Creates a gap with the description `cause`.
+    /// Creates a `Gap` with the description `cause`.
     pub(crate) fn new(obstacle: Obstacle, cause: impl Into<String>) -> Self {
         Self {
             obstacle,

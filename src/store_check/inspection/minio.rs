@@ -1,7 +1,6 @@
 //! MinIO's own routes for the state of its key server, and of a key.
 //!
-//! The *store* is the object store under diagnosis, which may or may not be a MinIO. A [`Gap`] is
-//! the reason why something about it could not be checked.
+//! The *examined store* is the object store under diagnosis, which may or may not be a MinIO.
 
 use std::collections::BTreeMap;
 

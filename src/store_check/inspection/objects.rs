@@ -3,8 +3,7 @@
 //! A store may have moved an object's content to a *remote tier*, which is another storage service.
 //! Such content is only read if the caller allows it.
 //!
-//! A [`Gap`] is the reason why an object could not be checked, and its [`Obstacle`] is the class of
-//! that reason.
+//! The [`Obstacle`] of a [`Gap`] classifies why an object could not be checked.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
-//! Response bodies and limits of the routes that save, inspect, restore and merge snapshot files.
+//! Response bodies and limits of the routes that save, inspect, restore and merge
+//! (`keswick_state_machine::MergedKey`) snapshot files.
 //!
-//! A *merge* adds the keys of a snapshot file to a running cluster. In its [`MergeSummary`]:
+//! In the [`MergeSummary`] of a merge:
 //!
 //! * `missing` lists keys of the file that the cluster lacks.
 //! * `lost` is set if the file has keys or versions in use that the cluster lacks, and the cluster

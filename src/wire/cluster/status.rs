@@ -1,13 +1,6 @@
 //! The status of a cluster and its members, as `/v1/cluster/status` reports it.
-//!
-//! The fields use these terms:
-//!
-//! * An *essential key* is one that the operator has marked, so that it also encrypts on a node
-//!   without a quorum. With all other keys, such a node can only decrypt.
-//! * A *site* is a group of members with the same `cluster.site`, such as those in a data center.
-//! * In a *takeover*, one site continues after the loss of another, and excludes the lost members.
-//!   The takeover lasts until the operator ends it.
-//! * *KV secrets* are the values that clients store through Vault's key-value API.
+//! `keswick_state_machine` explains essential keys (`EssentialMark`), and sites and takeovers
+//! (`Sites`).
 
 use std::collections::BTreeMap;
 

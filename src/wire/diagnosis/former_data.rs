@@ -1,8 +1,9 @@
-//! Facts about the data that a node had before it rejoined its cluster after a takeover.
+//! Facts about the data that a node had before it rejoined its cluster after a takeover
+//! (`keswick_state_machine::Sites`).
 //!
-//! In a takeover, one site of a cluster continues without the members of another site. Those may
-//! have keys that the cluster never received. When they rejoin, their former data is saved as
-//! snapshots, which are compared with the cluster to show what a merge would add.
+//! The members of the lost site may have keys that the cluster never received. When they rejoin,
+//! their former data is saved as snapshots, which are compared with the cluster to show what a
+//! merge would add.
 
 use serde::{Deserialize, Serialize};
 

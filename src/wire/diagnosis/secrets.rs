@@ -1,10 +1,6 @@
 //! Facts about the root keys and join secrets of a node. Secrets appear only as their IDs.
-//!
-//! A *root key* encrypts the records that a node stores. A *join secret* proves to the other nodes
-//! that a node belongs to their cluster.
-//!
-//! *Old records* are still on a node's disk, and must be erased. They are the records that a former
-//! root key has encrypted, and the records of purged keys.
+//! `keswick_crypto::at_rest` explains both kinds of secret, and
+//! `keswick_storage::OldRecordLocation` explains old records.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The head file, a small file next to the audit log. It identifies the last log line so that
+//! The *head file*, a small file next to the audit log. It identifies the last log line so that
 //! truncation can be detected.
 //!
 //! The head file is updated only after that line is on disk. A crash between the two writes leaves

@@ -2,7 +2,7 @@
 //! file at the start, and [`rotation`] replaces it.
 //!
 //! Each line has the hash of the previous one, so a signed `seal` line covers all lines before it.
-//! After a seal, the head file is updated: it names the last line, so that truncation is detected.
+//! After a seal, the [head file](crate::audit::file::head) is updated.
 //!
 //! In *required mode*, a request fails if it can't be recorded, so disk space is preallocated. In
 //! *best-effort mode*, records may be lost, and the free space is only checked.

@@ -1,8 +1,8 @@
 //! Preallocates disk space for audit records. Most responses are sent before their audit record is
 //! written, so a full disk would otherwise lose records.
 //!
-//! Only a log in required mode, in which a request fails if it can't be recorded, preallocates. A
-//! log in best-effort mode may lose records, and only checks that the space is free.
+//! Only a log in required mode preallocates. A log in best-effort mode may lose records, and only
+//! checks that the space is free.
 
 use std::fs::File;
 use std::io;

@@ -2,9 +2,9 @@
 //! unclean shutdown.
 //!
 //! Each line has a sequence number and the hash of the previous line. The first line of a file is a
-//! signed header with the ID of the chain. The head file is a separate, signed file with the number
-//! and the hash of the last synced line. It may lag behind the log, but if it is ahead, the log has
-//! lost lines.
+//! signed header with the ID of the chain. The [head file](crate::audit::file::head) is signed, and
+//! has the number and the hash of the last synced line. It may lag behind the log, but if it is
+//! ahead, the log has lost lines.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};

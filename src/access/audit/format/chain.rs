@@ -1,4 +1,4 @@
-//! The hash chain of the audit log. Every line contains the hash of the previous line, and some
+//! The *hash chain* of the audit log. Every line contains the hash of the previous line, and some
 //! lines are signed.
 //!
 //! A signature covers the hash in its line, and thereby all earlier lines. Request lines are

@@ -1,9 +1,9 @@
 //! Finds the gaps of a log that overlap the period of a search.
 //!
-//! A gap is a time for which records may be missing, so that the result may be incomplete. Gaps
-//! show as skipped sequence numbers, unreadable lines, a clock that was set back, or the `lost` and
-//! `recovered` lines with which the server itself reports a loss. A note is a remark that doesn't
-//! make the result incomplete.
+//! A *gap* is a reason why matching requests may be missing from the result of a search, such as a
+//! time for which the log may lack records. Gaps show as skipped sequence numbers, unreadable
+//! lines, a clock that was set back, or the `lost` and `recovered` lines with which the server
+//! itself reports a loss. A *search note* is a remark that doesn't make the result incomplete.
 //!
 //! Each file begins with a `header` line, and normally ends with a `close` line. The sequence
 //! numbers continue across files, and restart at zero only with a new log, which has a new hash

@@ -1,15 +1,15 @@
 //! Searches an audit log for requests, and reports what the log lacks. Signatures are not verified.
 //!
 //! A log consists of its current file `NAME`, the rotated files `NAME.NUMBER` or `NAME.NUMBER.zst`,
-//! and the head file `NAME.head`, which names the last line. A search skips the files before the
-//! requested period. It passes each remaining line to `Continuity`, which finds gaps, and each
-//! request in the period to `Matcher`, which applies the filters.
+//! and the head file `NAME.head`. A search skips the files before the requested period. It passes
+//! each remaining line to `Continuity`, which finds [gaps](crate::audit::search::continuity), and
+//! each request in the period to `Matcher`, which applies the filters.
 //!
 //! The memory that a search needs doesn't depend on the number of records, and the log may be
 //! written in the meantime.
 //!
-//! A *gap* is a time for which records may be missing. The result is delivered in *parts*: the
-//! matches are sent as they are found, and the last part has the gaps.
+//! The result is delivered in parts: the matches are sent as they are found, and the last part has
+//! the gaps.
 
 mod clock_steps;
 mod continuity;

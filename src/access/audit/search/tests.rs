@@ -1,5 +1,6 @@
-//! Tests of filters and gaps. Each test starts with the log `a`, which has three files of three
-//! records: a header, a request and a seal. Record N has the time N hours after 1970.
+//! Tests of filters and [gaps](crate::audit::search::continuity). Each test starts with the log
+//! `a`, which has three files of three records: a header, a request and a seal. Record N has the
+//! time N hours after 1970.
 //!
 //! | file      | records | request                                                |
 //! |-----------|---------|--------------------------------------------------------|
@@ -7,8 +8,8 @@
 //! | `MIDDLE`  | 3 to 5  | policy `app` rewraps with `k2`, and the second key `k` |
 //! | `CURRENT` | 6 to 8  | the admin writes a policy                              |
 //!
-//! The head file `a.head` has the number of the last record, so that a lost end is noticed. A *gap*
-//! is a time for which records may be missing. A search reports the gaps in its period.
+//! The head file `a.head` has the number of the last record, so that a lost end is noticed. A
+//! search reports the gaps in its period.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;

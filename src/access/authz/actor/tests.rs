@@ -156,8 +156,8 @@ fn a_change_does_not_rebuild_all_policies() {
     );
 }
 
-/// *Shadowed* entries are the cluster's policies and assignments that the configuration overrides.
-/// The actor updates them incrementally, which must give the same result as computing them again.
+/// The actor updates the [shadowed](crate::authz::shadowed::ShadowedEntries) entries incrementally,
+/// which must give the same result as computing them again.
 #[test]
 fn shadowed_entries_are_updated_after_each_change() {
     for seed in 0..100 {

@@ -1,5 +1,5 @@
 //! Maps the paths of Vault's KV API, version 2, to operations. That API stores secrets with
-//! numbered versions. A *mount* is the path prefix under which it is served, such as `secret`.
+//! numbered versions. It is served under a [KV mount](keswick_base::secret_path::SecretPath).
 
 use keswick_wire::kv::SecretRight;
 

@@ -1,8 +1,8 @@
 //! Makes the planned changes: first at the server, then in the files.
 //!
-//! For MinIO, a grant also looks after the *default key*, with which MinIO encrypts its own
-//! settings. It checks that the key exists, and protects it and the keys that it replaces against
-//! removal.
+//! For MinIO, a grant also looks after the
+//! [default key](keswick_deployment::access::default_keys::DefaultKeys). It checks that the key
+//! exists, and protects it and the keys that it replaces against removal.
 
 use keswick_client::ClientError;
 use keswick_deployment::access::default_keys;

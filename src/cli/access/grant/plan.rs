@@ -1,15 +1,14 @@
-//! Decides what a grant changes, or refuses it. Nothing here changes a server or a file.
+//! Decides what a [grant](keswick_deployment::grant) changes, or refuses it. Nothing here changes a
+//! server or a file.
 //!
-//! A *grant* is one run of `kes access grant`. It gives an application a policy, and writes the
-//! credentials and settings of one of the application's identities into a *directory*. The settings
-//! are environment variables, in the files `env`, `service.env` and `tenant.env`. A further
-//! identity inherits the settings of the application's *first identity*, whose directory is
-//! `APPLICATION-access`. `kes access revoke` deletes the policy, but leaves the directories.
+//! The settings of an application are environment variables, in the files `env`, `service.env` and
+//! `tenant.env`. A further identity inherits the settings of the application's *first identity*,
+//! whose directory is `APPLICATION-access`. `kes access revoke` deletes the policy, but leaves the
+//! directories.
 //!
-//! The *default key* is the key with which MinIO encrypts its own settings. A policy can *record*
-//! that key's name in a rule. Without such a rule, the name is inferred from the policy's key
-//! pattern. A *sidecar* is a key server on the application's own host, which forwards its requests
-//! to the cluster.
+//! A policy can record the name of the
+//! [default key](keswick_deployment::access::default_keys::DefaultKeys) in a rule. Without such a
+//! rule, the name is inferred from the policy's key pattern.
 
 use std::collections::BTreeSet;
 
@@ -227,7 +226,8 @@ impl Grant<'_> {
         Ok(())
     }
 
-    /// If `credentials` have a sidecar, adds the rule and the mount paths that it needs.
+    /// If `credentials` have a [sidecar](keswick_keystore::kes::KesStore), adds the rule and the
+    /// mount paths that it needs.
     ///
     /// Fails if no sidecar can serve the `wanted` rights. But a sidecar that was merely inherited
     /// from a revoked identity is dropped instead.

@@ -1,9 +1,7 @@
 //! Prints the result of a grant.
 //!
-//! The *default key* is the key with which MinIO encrypts its own settings. A *login role* is an
-//! entry of the setting `transit.login`, which gives a policy to the clients that log in with it. A
-//! policy is *custom* if its rules are not those of a `--preset`. The *former files* are those with
-//! the settings that an earlier grant has written for the application.
+//! The *former files* are those with the settings that an earlier grant has written for the
+//! application.
 
 use std::path::Path;
 
@@ -79,7 +77,8 @@ impl Grant<'_> {
     }
 
     /// Warns if the application has a policy already, but the command has found none of its files.
-    /// The command then had to guess the application's settings, its default key, and whether it is
+    /// The command then had to guess the application's settings, its
+    /// [default key](keswick_deployment::access::default_keys::DefaultKeys), and whether it is
     /// MinIO.
     fn warn_of_guesses(&self, plan: &Plan) {
         let wanted = &plan.wanted;

@@ -2,12 +2,11 @@
 //!
 //! After one site has taken over from another, the nodes of the lost site may have keys that the
 //! cluster lacks. When such a node rejoins, it keeps this *old data* as snapshot files, compares
-//! them with the cluster in the background, and reports the results among its *facts*. A node
-//! with a *snapshot schedule* saves snapshots periodically. During a takeover, the newest of these
-//! counts as old data too.
+//! them with the cluster in the background, and reports the results among its facts. A node with a
+//! *snapshot schedule* saves snapshots periodically. During a takeover, the newest of these counts
+//! as old data too.
 //!
-//! The facts are part of the report that a node provides for `kes diagnose`. A *survey* is the
-//! response of one server, with its own report and those of the members that it reaches.
+//! The facts are part of the report that a node provides for `kes diagnose`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -120,7 +119,8 @@ fn is_comparing(facts: &MemberFacts, required_index: u64, scope: ComparisonScope
     compared_index < required_index
 }
 
-/// Returns the facts of the members by name, from the surveys of all configured servers.
+/// Returns the facts of the members by name, from the [surveys](keswick_wire::diagnosis::Survey) of
+/// all configured servers.
 ///
 /// Ignores a survey without a report of `node`, because its server may belong to another cluster.
 /// Also leaves out the partial reports of starting or slow members, which would look as if those

@@ -1,9 +1,8 @@
 //! `kes cluster site`, which moves the voters between two sites.
 //!
-//! A *site* is a location, which each node names in `cluster.site`. Normally, one site has all
-//! voters, and the nodes of the other site are learners. A *switch* exchanges these roles while
-//! both sites run. In a *takeover*, the second site continues without the lost first one, whose
-//! nodes can *rejoin* later.
+//! Normally, one site has all voters, and the nodes of the other site are learners. A *site switch*
+//! exchanges these roles while both sites run. After a [takeover](keswick_state_machine::Sites),
+//! the nodes of the lost site can rejoin.
 //!
 //! Each command derives its steps from the current state, so it can be repeated after an
 //! interruption.

@@ -1,10 +1,9 @@
-//! `kes cluster site rejoin`: keeps the data of a node that a takeover has left behind, and adds
-//! the node again as a learner.
+//! `kes cluster site rejoin`: keeps the data of a node that a
+//! [takeover](keswick_state_machine::Sites) has left behind, and adds the node again as a learner.
 //!
-//! In a *takeover*, the second site has continued the cluster without the nodes of the lost site,
-//! whose data may have keys that the cluster lacks. The command moves that data aside, saves it as
-//! a snapshot, adds the emptied node, and prints how the snapshot differs from the cluster. A
-//! repeated command skips the steps that are done.
+//! The data of the lost site's nodes may have keys that the cluster lacks. The command moves that
+//! data aside, saves it as a snapshot, adds the emptied node, and prints how the snapshot differs
+//! from the cluster. A repeated command skips the steps that are done.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -181,8 +180,8 @@ fn print_member_advice(node: &ClusterConfig, status: &ClusterStatus) -> Result<(
 /// Returns whether `member`, whose configuration is `node`, rejects the leader. That happens if it
 /// was unreachable during a forced takeover, and has returned with newer data than the leader.
 ///
-/// A stopped member can't report its rejection to the cluster, so this also checks the marker in
-/// its data directory.
+/// A stopped member can't report its rejection to the cluster, so this also checks the record of
+/// that rejection in its data directory.
 fn rejects_leader(member: &MemberStatus, node: &ClusterConfig) -> bool {
     let rejecting_id = data_directory::node_that_rejected_leader(&node.path);
     member.rejects_leader || rejecting_id.is_some_and(|id| format!("{id:016x}") == member.id)

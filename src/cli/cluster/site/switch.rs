@@ -1,8 +1,8 @@
-//! `kes cluster site switch`: promotes the members of a site, transfers leadership there, and
-//! demotes all other members.
+//! `kes cluster site switch`: promotes the members of a [site](keswick_state_machine::Sites),
+//! transfers leadership there, and demotes all other members.
 //!
-//! A *site* is a location, which each node names in `cluster.site`. The plan is computed again from
-//! the cluster's status before each step, so an interrupted switch can be repeated.
+//! The plan is computed again from the cluster's status before each step, so an interrupted switch
+//! can be repeated.
 
 use std::fmt;
 use std::time::Duration;

@@ -3,11 +3,9 @@
 //!
 //! [`begin`] prepares the data directory of one stopped node of the second site. At its next start,
 //! that node excludes the members of the lost site. Those members may have keys that the cluster
-//! lacks, so the cluster rejects new keys until the operator has compared their old data with the
-//! cluster, and has ended the takeover with [`end`].
-//!
-//! Here, a member's *old data* is what it had before the takeover: its former data directory, which
-//! `kes cluster site rejoin` saves as a snapshot file, and its newest scheduled snapshot.
+//! lacks, so the cluster rejects new keys until the operator has compared their
+//! [old data](crate::cluster::site::former_data) with the cluster, and has ended the takeover with
+//! [`end`].
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
-//! Copies one key from the *source*, a transit engine of Vault or OpenBao, and proves that the copy
-//! decrypts, or has the same public keys.
+//! Copies one key from a transit engine of the [source server](crate::vault_source::Source), and
+//! proves that the copy decrypts, or has the same public keys.
 //!
-//! The key travels as a Vault backup. If the source allows no backup yet, `--make-exportable`
-//! changes that, which cannot be undone, so all checks that are possible come first. An encryption
-//! key is proven by letting the cluster decrypt a test ciphertext of each version.
+//! The key travels as a Vault backup. If the source server allows no backup yet,
+//! `--make-exportable` changes that, which cannot be undone, so all checks that are possible come
+//! first. An encryption key is proven by letting the cluster decrypt a test ciphertext of each
+//! version.
 //!
 //! [`CopyError::Single`] is an error that concerns only this key, so the other keys are still
 //! copied.
@@ -294,7 +295,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Fails if the settings of a key at the source rule out a copy.
+    /// Fails if the settings of a key at the source server rule out a copy.
     fn check_settings(&self, info: &TransitKeyInfo) -> Result<(), CopyError> {
         if let Some(key_type) = SigningKeyType::parse(&info.kind) {
             check_signing_key(
@@ -324,8 +325,9 @@ impl Copier<'_> {
         }
     }
 
-    /// Returns a ciphertext of [`TEST_MESSAGE`] for each usable version. The source has created or
-    /// decrypted each of them, so they are valid for the original key. A signing key has none.
+    /// Returns a ciphertext of [`TEST_MESSAGE`] for each usable version. The source server has
+    /// created or decrypted each of them, so they are valid for the original key. A signing key has
+    /// none.
     async fn test_ciphertexts(
         &self,
         name: &str,
@@ -348,8 +350,9 @@ impl Copier<'_> {
                 continue;
             }
 
-            // The source refuses to encrypt with this old version. So encrypt here, with the key
-            // from the backup, and let the source confirm the ciphertext by decrypting it.
+            // The source server refuses to encrypt with this old version. So encrypt here, with the
+            // key from the backup, and let the source server confirm the ciphertext by decrypting
+            // it.
             let ciphertext = format
                 .seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE)
                 .ok_or_else(|| CopyError::Single("failed to encrypt a test message".to_owned()))?;
@@ -363,7 +366,7 @@ impl Copier<'_> {
     }
 }
 
-/// Prints the ways in which clients may use the key `name` only at the source.
+/// Prints the ways in which clients may use the key `name` only at the source server.
 fn print_differences(name: &str, info: &TransitKeyInfo) {
     static HASH_NOTE: Once = Once::new();
 
@@ -395,7 +398,7 @@ fn print_differences(name: &str, info: &TransitKeyInfo) {
 }
 
 /// Checks that the private keys in the backup of a signing key have the public keys that the source
-/// shows to its clients.
+/// server shows to its clients.
 fn check_public_keys(key: &VaultKey, info: &TransitKeyInfo) -> Result<(), CopyError> {
     let VaultVersions::Signing(versions) = &key.versions else {
         return Ok(());

@@ -1,8 +1,8 @@
 //! `kes key import-vault`, which copies keys from a transit engine into a cluster.
 //!
-//! The *source* is a Vault or OpenBao server. A *transit engine* holds its encryption and signing
-//! keys, and a *mount* is the path of one such engine. The cluster can serve several mounts, but
-//! all of them share one set of keys.
+//! A *transit engine* holds the encryption and signing keys of the
+//! [source server](crate::vault_source::Source), and a *transit mount* is the path of one such
+//! engine. The cluster can serve several mounts, but all of them share one set of keys.
 //!
 //! The command keeps no state: each key is created in one step, and a repeated run compares the
 //! keys that exist.
@@ -91,8 +91,8 @@ fn is_selected(patterns: &[(&str, Glob)], name: &str) -> bool {
 }
 
 /// Prints a note about the selected keys that were imported from Vault and are still enabled, but
-/// that the source no longer has. `source_names` must be sorted. Signing keys are left out, because
-/// they don't record where they came from.
+/// that the source server no longer has. `source_names` must be sorted. Signing keys are left out,
+/// because they don't record where they came from.
 async fn note_keys_deleted_at_source(
     cluster: &Client,
     source_names: &[(String, &str)],

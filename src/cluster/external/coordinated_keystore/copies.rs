@@ -1,8 +1,7 @@
 //! Copies single keys between the two keystores of a migration, while their names are locked.
 //!
-//! The lock on a key name is called a *claim*, and the request that has it is its *holder*. A claim
-//! must cover all *spellings* of the name, such as `Key` and `key`, because a case-insensitive
-//! keystore treats them as one key.
+//! A [claim](keswick_state_machine::ClaimRecord) must cover all *spellings* of the name, such as
+//! `Key` and `key`, because a case-insensitive keystore treats them as one key.
 
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
@@ -22,8 +21,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.reconcile(name, PendingKeyChange::Copy).await
     }
 
-    /// Locks a key name and brings the migration target in line with the source for that key.
-    /// `change` is either a copy or a deletion.
+    /// Locks a key name and brings the migration target in line with the source keystore for that
+    /// key. `change` is either a copy or a deletion.
     pub(super) async fn reconcile(
         &self,
         name: KeyName<'_>,
@@ -38,7 +37,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 
     /// Locks a key name, and returns whether only the migration target had that key. If `mode` says
-    /// so, writes such a key back to the source, so that a roll-back doesn't lose it.
+    /// so, writes such a key back to the source keystore, so that a roll-back doesn't lose it.
     pub(crate) async fn write_back(
         &self,
         name: KeyName<'_>,

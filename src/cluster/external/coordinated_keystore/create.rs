@@ -1,4 +1,5 @@
-//! Creates a key in the external keystore, while this node holds the claim (lock) on its name.
+//! Creates a key in the external keystore, while this node holds the
+//! [claim](keswick_state_machine::ClaimRecord) on its name.
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ use crate::root_key::records::CLAIM_KIND;
 
 /// How long a creation waits for the keystore to finish deleting an earlier key of the same name,
 /// if this node has not seen the cluster request that deletion. The wait is short, because such a
-/// deletion may take weeks, and an edge server (a server that forwards its clients' requests to
-/// this one) waits only 5 s for the response.
+/// deletion may take weeks, and an [edge server](keswick_keystore::kes::KesStore) waits only 5 s
+/// for the response.
 const FOREIGN_DELETION_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum number of attempts to lock a name for a new key. An attempt fails if the root key is

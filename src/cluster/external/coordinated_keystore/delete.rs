@@ -1,4 +1,5 @@
-//! Deletes a key from the external keystore, while this node holds the claim (lock) on its name.
+//! Deletes a key from the external keystore, while this node holds the
+//! [claim](keswick_state_machine::ClaimRecord) on its name.
 
 use keswick_base::effects::untracked;
 use keswick_base::name::KeyName;

@@ -1,9 +1,9 @@
 //! Tracks which keys have been deleted from the external keystore by any node.
 //!
 //! The replicated state counts deletions, but doesn't store the key names. The names are taken from
-//! the claims (replicated locks) that nodes hold while deleting a key: when such a claim
-//! disappears, its key counts as deleted. If a claim comes and goes between two looks at the state,
-//! only the count shows the deletion, and any key may have been the deleted one.
+//! the [claims](keswick_state_machine::ClaimRecord) that nodes hold while deleting a key: when such
+//! a claim disappears, its key counts as deleted. If a claim comes and goes between two looks at
+//! the state, only the count shows the deletion, and any key may have been the deleted one.
 //!
 //! Reads need this knowledge, because a replica of the keystore may still return a deleted key.
 

@@ -1,9 +1,5 @@
 //! Reads a key from the external keystore, taking into account that another node may be creating
 //! the key or may just have deleted it.
-//!
-//! A *claim* is a cluster-wide lock on a key name, which a node holds while it creates, deletes or
-//! copies the key. A *migration* copies all keys from a source keystore to a target, and then
-//! switches to the target.
 
 use keswick_base::limits::LIVE_COPY_TIMEOUT;
 use keswick_base::name::KeyName;
@@ -83,16 +79,17 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
     }
 
-    /// Returns whether `name` is claimed for a creation. Only such a claim stores an encrypted
-    /// (sealed) key.
+    /// Returns whether `name` is claimed for a creation. Only such a
+    /// [claim](keswick_state_machine::ClaimRecord) stores an encrypted (sealed) key.
     fn is_being_created(&self, name: KeyName<'_>) -> bool {
         self.claims
             .find(name.as_str())
             .is_some_and(|claim| claim.sealed().is_some())
     }
 
-    /// During a migration, copies a key that was just read to the target. The background copy finds
-    /// only the keys that the source lists, and some sources omit a key for hours.
+    /// During a [migration](keswick_state_machine::Migration), copies a key that was just read to
+    /// the target. The background copy finds only the keys that the source keystore lists, and some
+    /// sources omit a key for hours.
     ///
     /// If the copy fails, the next read tries again. If it leaves its claim behind, another node
     /// releases that.
@@ -101,8 +98,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return;
         };
 
-        // A case-insensitive source lists only one spelling of each name, but clients may use
-        // others. A case-sensitive target needs a copy under each spelling that is in use.
+        // A case-insensitive source keystore lists only one spelling of each name, but clients may
+        // use others. A case-sensitive target needs a copy under each spelling that is in use.
         let has_spellings = pair.from.store().properties().ignores_case
             && !pair.to.store().properties().ignores_case;
         let lists_late = !pair.from.store().properties().listing_lag.is_zero();

@@ -1,7 +1,6 @@
-//! Restores removed keys into the external keystore.
+//! Restores [removed keys](keswick_state_machine::RemovedKeyRecord) into the external keystore.
 //!
-//! A removed key is a deleted key that the cluster keeps for a while, so that it can be restored.
-//! A cluster with an external keystore has such keys only if it has migrated its keys there. It
+//! A cluster with an external keystore has removed keys only if it has migrated its keys there. It
 //! then keeps its own former copies as removed keys, along with the keys that were deleted before
 //! the migration ended.
 

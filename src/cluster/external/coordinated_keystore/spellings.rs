@@ -1,9 +1,9 @@
 //! Key name locking for case-insensitive keystores.
 //!
-//! A claim (lock) covers only one spelling of a name, such as `Key` or `key`. Older releases
-//! support no other kind of claim, and a key must be created with the client's spelling. To get
-//! exclusive access, a node therefore also checks for claims on the other spellings. Case-sensitive
-//! keystores need no such check.
+//! A [claim](keswick_state_machine::ClaimRecord) covers only one spelling of a name, such as `Key`
+//! or `key`. Older releases support no other kind of claim, and a key must be created with the
+//! client's spelling. To get exclusive access, a node therefore also checks for claims on the other
+//! spellings. Case-sensitive keystores need no such check.
 
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;

@@ -1,15 +1,13 @@
 //! Cleans up after a node that has begun to change a key, and has abandoned the change.
 //!
-//! A node holds a *claim* (lock) on a key name while it changes the key. If the claim stays for too
-//! long, another node takes it over, cleans up, and releases it. The cleanup depends on the change:
+//! A node holds a [claim](keswick_state_machine::ClaimRecord) on a key name while it changes the
+//! key. If the claim stays for too long, another node takes it over, cleans up, and releases it.
+//! The cleanup depends on the change:
 //!
-//! * A *creation* is finished: the node writes the key, which is stored in the claim.
-//! * A *deletion* is not carried out. During a migration, the node only makes the target match the
-//!   source.
-//! * A *copy* is repeated, unless the target already has the key.
-//!
-//! A *migration* copies all keys from a source keystore to a target. One of the two is the external
-//! keystore, and the other is the cluster's own.
+//! * A creation is finished: the node writes the key, which is stored in the claim.
+//! * A deletion is not carried out. During a [migration](keswick_state_machine::Migration), the
+//!   node only makes the target match the source keystore.
+//! * A copy is repeated, unless the target already has the key.
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -128,8 +126,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         })
     }
 
-    /// Brings the target of a migration in line with the source, because an abandoned deletion or
-    /// copy may have changed only one of them. `may_remove` allows removing the target's key.
+    /// Brings the target of a migration in line with the source keystore, because an abandoned
+    /// deletion or copy may have changed only one of them. `may_remove` allows removing the
+    /// target's key.
     async fn reconcile_if_migrating(
         &self,
         claim: &HeldClaim,

@@ -1,14 +1,15 @@
 //! Tests of an external keystore behind a cluster. They run the real protocol against models of
 //! both, in paused time.
 //!
-//! A node takes a *claim* (lock) on a key name before it changes the key. A claim whose holder has
-//! crashed is *abandoned*, and another node finishes it: that node completes a creation, but only
-//! releases the claim of a deletion. The *delete epoch* counts the released claims of deletions,
-//! and makes the nodes drop keys from their caches.
+//! If the holder of a [claim](keswick_state_machine::ClaimRecord) has crashed, another node
+//! finishes the abandoned claim: that node completes a creation, but only releases the claim of a
+//! deletion. The release of a deletion's claim increments the
+//! [delete epoch](keswick_state_machine::State::delete_epoch), which makes the nodes drop keys from
+//! their caches.
 //!
-//! The holder of a claim may call the keystore only during its *lease*, `CLAIM_LEASE`. Another node
-//! may take the claim over after the longer `CLAIM_TAKEOVER_AFTER`. The modelled keystore records a
-//! *violation* if a key is overwritten, or if a deleted key comes back.
+//! The holder of a claim may call the keystore only during the claim lease, `CLAIM_LEASE`. Another
+//! node may take the claim over after the longer `CLAIM_TAKEOVER_AFTER`. The modelled keystore
+//! records a *violation* if a key is overwritten, or if a deleted key comes back.
 
 mod migration;
 mod model;
@@ -85,7 +86,7 @@ impl TwoNodeCluster {
         self.abandon(name, PendingKeyChange::Delete).await;
     }
 
-    /// Takes a claim (lock) for `change`, and never finishes it.
+    /// Takes a claim for `change`, and never finishes it.
     async fn abandon(&self, name: &str, change: PendingKeyChange) {
         let claims = Claims::new(self.nodes[1].clone());
         let claim = claims.try_claim(name, claim_record(change)).await;
@@ -373,7 +374,7 @@ async fn a_creation_waits_for_a_background_deletion_of_the_name() {
     assert_eq!(found.expose(), b"second");
 }
 
-/// After its lease has expired, the holder of a claim (lock) makes no more keystore calls.
+/// After its lease has expired, the holder of a claim makes no more keystore calls.
 #[tokio::test(start_paused = true)]
 async fn no_keystore_call_is_made_after_the_lease_has_expired() {
     let fixture = TwoNodeCluster::new(QUICK);

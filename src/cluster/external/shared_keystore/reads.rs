@@ -1,7 +1,7 @@
 //! Decides whether a node may serve what it has read from its external keystore.
 //!
 //! That depends on whether the other nodes see the same keystore, which the node asks them with a
-//! *probe*. The result is the keystore's status:
+//! [shared-keystore probe](crate::external::shared_keystore). The result is the keystore's status:
 //!
 //! | status | meaning | key found | key missing |
 //! |---|---|---|---|

@@ -3,7 +3,7 @@
 //! A member sends a probe to find out whether all nodes use the same external keystore. The probe
 //! can have three kinds of evidence:
 //!
-//! * the name of a marker file that the sender has just written, if its keystore is a directory;
+//! * the name of a probe file that the sender has just written, if its keystore is a directory;
 //! * a temporary entry that the sender has just created, which comes first in the list of keys;
 //! * the names of existing keys, each with a proof that the sender knows its value.
 //!
@@ -76,10 +76,10 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }));
     }
 
-    /// Checks the evidence in `probe`: its marker file, then its temporary entry, then its keys.
+    /// Checks the evidence in `probe`: its probe file, then its temporary entry, then its keys.
     async fn compare_probe(&self, probe: &SharedKeystoreChallenge) -> KeystoreProbeResult {
-        // An empty `mark` means that the sender has written no marker file. Otherwise a missing
-        // file proves that the keystores differ. If the file is found, the keys are still compared.
+        // An empty `mark` means that the sender has written no probe file. Otherwise a missing file
+        // proves that the keystores differ. If the file is found, the keys are still compared.
         let mut has_mark = false;
         if !probe.mark.is_empty() {
             let Some(files) = self.store.files() else {
@@ -114,7 +114,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let comparisons = join_all(comparisons).await;
 
         // The strongest evidence decides: a key with the same value, then a key with another value,
-        // then the marker file, and last a key that is missing here.
+        // then the probe file, and last a key that is missing here.
         let has = |comparison| comparisons.contains(&Some(comparison));
         if has(ProbedKey::Same) {
             return KeystoreProbeResult::Same;

@@ -2,7 +2,7 @@
 //!
 //! The members check the evidence against their own keystores, which shows whether all nodes use
 //! the same one. A probe always has proofs for a sample of the existing keys. If the keystore is a
-//! directory, the probe also names a new marker file in it. Any other keystore can get a temporary
+//! directory, the probe also names a new probe file in it. Any other keystore can get a temporary
 //! entry instead.
 
 use std::time::Duration;
@@ -82,7 +82,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             .take(KEYS_COMPARED_MAX)
             .map(|(name, value)| (name.clone(), proof(&nonce, name, value)));
         let probe = SharedKeystoreChallenge {
-            // An empty name means that there is no marker file.
+            // An empty name means that there is no probe file.
             mark: mark.clone().unwrap_or_default(),
             nonce: nonce.to_vec(),
             keys: keys.collect(),

@@ -1,8 +1,9 @@
 //! Tests of keystore probes between nodes that have the same or different keystores.
 //!
-//! A node *verifies* its keystore with two *probes* of the other nodes. The first compares some
-//! existing keys. A *copy* of the keystore would have those too, so the second probe creates a
-//! temporary entry, which the other nodes must find. A majority must confirm the keystore.
+//! A node verifies its keystore with two [shared-keystore probes](crate::external::shared_keystore)
+//! of the other nodes. The first compares some existing keys. A copy of the keystore would have
+//! those too, so the second probe creates a temporary entry, which the other nodes must find. A
+//! majority must confirm the keystore.
 //!
 //! [`FakePeers::add`] names the nodes `node1`, `node2` and so on. Nodes use the same keystore only
 //! if they share one instance or one directory.
@@ -171,7 +172,7 @@ async fn different_directories_with_the_same_keys_are_distinguished() {
     );
     let unconfirmed = nodes[0].unconfirmed_members().await;
     assert_eq!(unconfirmed.expect("responses"), ["node3"]);
-    // No marker file is left behind.
+    // No probe file is left behind.
     let files = std::fs::read_dir(root.path().join("a")).expect("a directory");
     assert_eq!(files.count(), 1);
 

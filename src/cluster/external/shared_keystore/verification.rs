@@ -1,10 +1,9 @@
 //! Decides when to probe the other members, and whether their responses confirm the keystore.
 //!
-//! A probe asks the other members whether they see the same external keystore as this node. A
-//! verification has up to two steps. It first compares some existing keys, which a copy of the
+//! A verification has up to two steps. It first compares some existing keys, which a copy of the
 //! keystore would have too. To rule out a copy, it then creates a temporary entry, which the other
 //! members must find. If the keystore is a directory, the first step already rules out a copy,
-//! because each probe includes a marker file that the other members must find.
+//! because each probe includes a probe file that the other members must find.
 //!
 //! A member responds `Same` or `Other` if it sees the same or another keystore, `Unknown` if it
 //! can't tell, and `Away` if it or its keystore is unavailable.
@@ -190,7 +189,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             return Some(status);
         }
 
-        // A directory needs no temporary entry, because the probe has tested it with a marker file.
+        // A directory needs no temporary entry, because the probe has tested it with a probe file.
         // A keystore service needs one: two services can both be empty, or have copies of the same
         // keys.
         let is_directory = self.store.files().is_some();

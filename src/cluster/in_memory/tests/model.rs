@@ -1,9 +1,8 @@
 //! Reference model of the key operations of a cluster, written as plainly as possible.
 //!
 //! A test runs the same [`Step`]s on a real keystore and on the [`Model`], and compares the
-//! results. A *removed* key has been deleted, and can be restored until it is purged. An *added*
-//! key is a removed key that has become part of a newer key, which then decrypts its ciphertexts.
-//! The combined key computes HMACs with the HMAC key of exactly one of its parts.
+//! results. A key with [added keys](keswick_state_machine::RemovedStage::Added) computes HMACs with
+//! the HMAC key of exactly one of its parts.
 //!
 //! The tests with real processes and the simulation include this file too, so it uses no other
 //! module of the crate.
@@ -170,8 +169,7 @@ enum KeyVersionStage {
     /// Removed, and restorable until this hour.
     Removed(u64),
     Erased,
-    /// The version number was skipped, because an added key (a removed key that is now part of this
-    /// key) uses it.
+    /// The version number was skipped, because an added key uses it.
     LeftOut,
 }
 

@@ -1,10 +1,8 @@
-//! Decides whether a merge may add a record of a change to the secrets of AWS KMS clients. A
-//! *merge* adds the keys of a snapshot to a cluster that keeps the keys it already has.
+//! Decides whether a [merge](keswick_state_machine::MergedKey) may add an
+//! [AWS secret record](keswick_crypto::aws_secret_record).
 //!
-//! The secrets are derived from one key in the keystore, the *clients key*. Each change to them is
-//! a *record*. A record is stored as if it were a key: its name consists of the clients key's name
-//! and a sequence number, and its creator field holds salts. A clients key and its records form a
-//! *history*. Below, an *entry* is either of the two, or any other key in the keystore.
+//! A [clients key](keswick_crypto::signing_secret) and its records form a *record history*. Below,
+//! "entry" means either of the two, or any other key in the keystore.
 //!
 //! The record with the highest number decides which secrets are valid. A record from another
 //! history would invalidate the secrets that the clients have, and could make revoked secrets valid

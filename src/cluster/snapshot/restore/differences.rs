@@ -1,9 +1,9 @@
-//! Compares a node's data from before a takeover (the *old data*) with the cluster.
+//! Compares a node's [former data](keswick_wire::diagnosis::FormerData), from before a
+//! [takeover](keswick_state_machine::Sites), with the cluster.
 //!
-//! In a takeover, a second site continues the cluster without the first one. The old data of a node
-//! of the first site is a snapshot file, the *former snapshot*. Merging that file can add the keys
-//! that the cluster lacks. For all other differences, either side may have the newer change, so
-//! they are only reported, and the operator decides.
+//! The former data of a node of the lost site is a snapshot file, the *former snapshot*. Merging
+//! that file can add the keys that the cluster lacks. For all other differences, either side may
+//! have the newer change, so they are only reported, and the operator decides.
 
 mod wording;
 
@@ -24,7 +24,7 @@ use crate::root_key::seals::RecordSealer;
 use crate::secrets::status_of;
 use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
 
-/// A difference between the old data and the cluster that a merge leaves as it is.
+/// A difference between the former data and the cluster that a merge leaves as it is.
 enum Difference<'a> {
     /// An identity has different policies, or a policy on one side only.
     Identity(&'a str, Sides<Option<&'a str>>),
@@ -44,7 +44,7 @@ enum KeyDifference {
     Property(Sides<KeyProperty>),
 }
 
-/// A value in the old data, and its counterpart in the cluster.
+/// A value in the former data, and its counterpart in the cluster.
 struct Sides<T> {
     old: T,
     cluster: T,
@@ -114,7 +114,7 @@ fn compare_file(
 
     if !cluster.keys_elsewhere() {
         let report = compare(old, cluster, seals)?;
-        // A merge would add these keys to the cluster. They are in use in the old data, or are
+        // A merge would add these keys to the cluster. They are in use in the former data, or are
         // removed there but still restorable.
         let missing_keys_in_use = &report.missing;
         let missing_removed_keys = &report.removed;
@@ -198,7 +198,7 @@ fn differing_values<'a, T: PartialEq>(
     })
 }
 
-/// Returns the keys, secrets and versions of keys that the old data uses and the cluster has
+/// Returns the keys, secrets and versions of keys that the former data uses and the cluster has
 /// removed.
 fn removals_in_cluster(report: &MergeReport, cluster: &State) -> Vec<Difference<'static>> {
     report
@@ -235,8 +235,8 @@ fn current_key_differences(name: &str, old: &State, cluster: &State) -> Vec<KeyD
             .collect();
     }
 
-    // The old data has no current key of this name. That is a difference only if it had removed or
-    // purged this very key. Otherwise the key is simply newer than the old data.
+    // The former data has no current key of this name. That is a difference only if it had removed
+    // or purged this very key. Otherwise the key is simply newer than the former data.
     let id = cluster_key.record.request_id;
     let was_removed = old.has_deleted(id)
         || old_keys
@@ -251,7 +251,7 @@ fn current_key_differences(name: &str, old: &State, cluster: &State) -> Vec<KeyD
 }
 
 /// Returns the numbers of the versions that both keys have. A version that only one side has is
-/// either added by a merge, or is newer than the old data.
+/// either added by a merge, or is newer than the former data.
 fn common_versions(old: &WholeKey, cluster: &WholeKey) -> Vec<u32> {
     let mut numbers: Vec<u32> = old
         .versions

@@ -4,9 +4,8 @@
 //! It plans a merge of the file without applying it. *Unknown material* in such a plan is a key or
 //! version that the cluster neither has nor remembers to have deleted.
 //!
-//! A deleted key is usually kept as a *removed* key, which can be restored until it is *purged*.
-//! Its deadline is an hour on the *cluster clock*, which counts the hours that the cluster has been
-//! running.
+//! A deleted key is usually kept as a [removed key](keswick_state_machine::RemovedKeyRecord), whose
+//! deadline is an hour on the [cluster clock](keswick_state_machine::State::hours).
 
 use keswick_state_machine::{RemovedKeyRecord, RemovedStage, State};
 

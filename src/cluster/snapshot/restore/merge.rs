@@ -33,8 +33,7 @@ const MERGE_ROUNDS: usize = 4;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MergeReport {
     /// Names of keys in use that were fully or partly missing from the cluster. A partly missing
-    /// key lacked a version, or an *added key*: an older key of the same name whose ciphertexts it
-    /// also decrypts.
+    /// key lacked a version, or an [added key](keswick_state_machine::RemovedStage::Added).
     pub missing: BTreeSet<String>,
     /// Names of removed keys that were fully or partly missing from the cluster.
     pub removed: BTreeSet<String>,

@@ -16,7 +16,7 @@ const RESTORE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX;
 /// A chunk was rejected. The upload is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    /// The chunk leaves a gap, or overlaps the end of the received data.
+    /// The chunk leaves a hole, or overlaps the end of the received data.
     #[error("unexpected chunk offset, expected {expected}")]
     OutOfOrder {
         /// Expected offset of the next chunk.

@@ -1,7 +1,6 @@
 //! Stores scheduled snapshots in a bucket.
 //!
-//! An empty *marker* object next to each snapshot records its state, for example that it was read
-//! back and verified. See [`crate::snapshot::bucket`].
+//! [`crate::snapshot::bucket`] explains the state objects beside them.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -82,7 +81,7 @@ impl SnapshotStorage for SnapshotBucket {
             .map_err(StorageError::from);
         let verified = content.and_then(|(content, _)| check_read_back(content, state));
         // Delete an object that has failed the check. Ignore the error of that deletion: an object
-        // without a marker doesn't count as a backup, and a later cleanup removes it.
+        // without a state object doesn't count as a backup, and a later cleanup removes it.
         verified.inspect_err(|_| drop(self.run(self.bucket.delete(name))))?;
 
         Ok(self.mark(name, SnapshotState::Verified)?)
@@ -105,8 +104,8 @@ impl SnapshotStorage for SnapshotBucket {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        // Delete the marker first, because after an interruption the next cleanup would find a
-        // leftover snapshot, but not a leftover marker.
+        // Delete the state object first, because after an interruption the next cleanup would find
+        // a leftover snapshot, but not a leftover state object.
         let marker = snapshot_marker(name, SnapshotState::Verified);
         self.run(self.bucket.delete(&marker))?;
         self.run(self.bucket.delete(name))

@@ -1,9 +1,9 @@
 //! Offers this node's scheduled snapshot files to backup jobs, and confirms how complete the
 //! newest one is.
 //!
-//! A backup job lists the files of each member, and copies one in chunks. A file is *complete* if
-//! it has the [`RestoredDigest`] of a state that a quorum has confirmed. Its *lag* is
-//! the time since it was last known to be complete.
+//! A backup job lists the files of each member, and copies one in chunks. A *complete file* is one
+//! that has the [`RestoredDigest`] of a state that a quorum has confirmed. Its *lag* is the time
+//! since it was last known to be complete.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};

@@ -1,8 +1,9 @@
 //! Lists the snapshot files, reads the newest one, and publishes the results to the other members,
 //! to backup jobs, and for metrics and `kes diagnose`.
 //!
-//! A file is *verified* if it was read back after it was written. The newest verified file is the
-//! *covered file*: the keys in it count as backed up. It is *unusable* if this node can't open it.
+//! A file is *verified* if it was read back after it was written. The newest verified file becomes
+//! the [covered file](crate::snapshot::schedule::CoveredFile). It is *unusable* if this node can't
+//! open it.
 //!
 //! The times in file names are in *cluster time*, which is the median of the members' clocks. That
 //! is this node's clock plus `clock_correction`.
@@ -92,8 +93,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.covered_file.is_restorable() && plausible_time(newest, cluster_now).is_some()
     }
 
-    /// Returns the local time of the last *regular* file, the kind that is due once per interval.
-    /// `None` makes the next one due now.
+    /// Returns the local time of the last
+    /// [regular file](crate::snapshot::schedule::retention::FileKind). `None` makes the next one
+    /// due now.
     fn last_regular_time(&self, files: &[SnapshotFile], cluster_now: i64) -> Option<i64> {
         // A file that can't be restored is no backup, and must not postpone the next one.
         if !self.covered_file.is_restorable() {

@@ -1,16 +1,16 @@
 //! Names the scheduled snapshot files of a cluster, and decides which of them are removed. All
 //! functions block.
 //!
-//! A *regular* file is written once per interval, and is named
-//! `kes-CLUSTER-20261228T070000Z.snapshot`. An *early* file saves changes between two
-//! regular files, and ends with `.early.snapshot`. Files with other names are never touched.
+//! A regular file is named `kes-CLUSTER-20261228T070000Z.snapshot`. An early file ends with
+//! `.early.snapshot`. Files with other names are never touched.
 //!
-//! Each new file is read back, which makes it *verified*. A cleanup follows:
+//! Each new file is read back, which makes it verified. A cleanup follows:
 //!
 //! * All older early files *expire*, and so do the regular files beyond the newest `retain_count`.
 //! * Each expired file is compared with the cluster's state, and is removed if the cluster has lost
-//!   nothing that the file has. It is then *superseded*, which lets `kes backup` prune its copy.
-//! * Otherwise the file is marked as *kept*, and later cleanups skip it. The mark is `LostKeys` if
+//!   nothing that the file has. It is then a *superseded file*, which lets `kes backup` prune its
+//!   copy.
+//! * Otherwise the file is marked as *kept*, and later cleanups skip it. Its state is `LostKeys` if
 //!   the file proves a loss, and `Unverified` if the comparison has failed or is inconclusive.
 
 use std::io;
@@ -68,10 +68,10 @@ pub(super) enum SnapshotFileError {
 /// Why a file is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileKind {
-    /// The interval has passed.
+    /// A *regular file*, which is due once per interval.
     Regular,
-    /// What a restore loads has changed. The next file in the same
-    /// directory or bucket replaces this one.
+    /// An *early file*, which is written between two regular files because what a restore loads has
+    /// changed. The next file in the same directory or bucket replaces this one.
     Early,
 }
 

@@ -21,8 +21,7 @@ pub(super) enum SpaceFor {
     NewFile { bytes: u64 },
 }
 
-/// A file, and the sorted fingerprints of the key versions in it. A fingerprint is a hash that
-/// identifies one version of one key.
+/// A file, and the sorted fingerprints of the key versions in it.
 struct InspectedFile {
     file: SnapshotFile,
     versions: Vec<u64>,

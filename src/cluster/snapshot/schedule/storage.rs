@@ -2,7 +2,7 @@
 //!
 //! Reading a file must not double the node's memory. Records that equal those of the node's state
 //! are therefore *shared* with it, and take no memory. A file with too many other records is read
-//! in *parts*, one at a time.
+//! in parts, one at a time.
 
 use std::fmt::Display;
 use std::io;

@@ -1,8 +1,7 @@
 //! Runs the schedulers of three nodes with a simulated clock, on real files.
 //!
 //! A test changes the state of a [`Site`], lets time pass with [`Site::advance`], and then checks
-//! the files. A *regular* file is due once per interval, and an *early* file saves new keys between
-//! two regular files. The extension of a file shows what the cleanup has decided:
+//! the files. The extension of a file shows what the cleanup has decided:
 //!
 //! * `snapshot`: an ordinary file, which is removed when it expires;
 //! * `lost-keys`: kept, because the file has something that the cluster has lost;
@@ -617,8 +616,8 @@ async fn a_bucket_keeps_the_newest_snapshots_those_with_lost_keys_and_foreign_ob
     let kept = objects[&overview.files[2].name].as_slice();
     let kept = read_snapshot(kept, (*site.seals.keyring()).clone()).expect("a snapshot");
     assert!(kept.key("lost").is_some() && objects.contains_key(&foreign));
-    // The foreign object, three snapshots with a `.verified` marker each, and a `.lost-keys`
-    // marker.
+    // The foreign object, three snapshots with a `.verified` state object each, and a `.lost-keys`
+    // state object.
     assert_eq!(objects.len(), 1 + 3 * 2 + 1);
 }
 
@@ -698,7 +697,7 @@ async fn a_listing_that_lacks_the_new_snapshot_is_a_failure() {
                 .error
                 .is_some_and(|error| error.contains("the listing lacks"))
     );
-    // Each node has written at most one snapshot with its marker.
+    // Each node has written at most one snapshot with its state object.
     assert!(bucket.content().objects.len() <= 3 * 2);
     bucket.content().lists_nothing = false;
     let overview = site.overview().await;

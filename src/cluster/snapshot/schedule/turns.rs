@@ -1,11 +1,11 @@
-//! Decides whether a regular or an early snapshot file is due and whether it is this node's turn to
-//! write it, based on the announcements of the members.
+//! Decides whether a regular or an
+//! [early snapshot file](crate::snapshot::schedule::retention::FileKind) is due and whether it is
+//! this node's turn to write it, based on the announcements of the members.
 //!
-//! A *regular* file is due once per interval. An *early* file saves changes between two
-//! regular files. Each member announces a [`SnapshotStatus`] with the time of its latest regular
-//! file, and whether it is a *candidate*, which means that it expects to be able to write a file.
-//! The candidate whose latest file is the oldest writes the next regular file, and the candidate
-//! with the newest one writes the early files. In both cases, the lower node ID wins a tie.
+//! Each member announces a [`SnapshotStatus`] with the time of its latest regular file, and whether
+//! it is a *candidate*, which means that it expects to be able to write a file. The candidate whose
+//! latest file is the oldest writes the next regular file, and the candidate with the newest one
+//! writes the early files. In both cases, the lower node ID wins a tie.
 
 use std::cmp::Ordering;
 

@@ -1,9 +1,10 @@
-//! Reports or resolves the conflicts between the files on the hosts and those in the directory.
+//! Reports or resolves the conflicts between the files on the hosts and those in the
+//! [deployment directory](crate::directory).
 //!
-//! The *directory* is the operator's deployment directory. Of a [`Host`], `installed` are the files
-//! that the host has now, and `wanted` are those that it should get from the directory.
+//! Of a [`Host`], `installed` are the files that the host has now, and `wanted` are those that it
+//! should get from the directory.
 //!
-//! A *conflict* is a file on a host that would be overwritten, although this directory has not
+//! A *file conflict* is a file on a host that would be overwritten, although this directory has not
 //! deployed it. The operator resolves conflicts with the Ansible variable `kes_keep`: `hosts`
 //! copies the hosts' files into the directory, and `directory` overwrites them.
 

@@ -1,9 +1,8 @@
 //! Checks the hosts against the members of the cluster, so that secrets go only to members, and to
 //! unused hosts that are being installed.
 //!
-//! The *directory* is the operator's deployment directory. It records a node as *new* from the
-//! start of its installation until it has joined the cluster. A *dead* host is one that the
-//! operator has excluded from the playbook's run.
+//! The [deployment directory](crate::directory) records a node as new from the start of its
+//! installation until it has joined the cluster.
 
 use keswick_wire::cluster::ClusterStatus;
 

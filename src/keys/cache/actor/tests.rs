@@ -5,9 +5,8 @@
 //! and evicts the keys that were idle since it last fired. During a keystore outage, a nonzero
 //! `offline` replaces both timers.
 //!
-//! A *probe* tests whether the keystore works. The gateway runs one every 10 seconds. With a
-//! nonzero `offline`, a timer also runs one before it evicts. The keystore has the two keys in
-//! [`KEYS`].
+//! The gateway runs a [status probe](crate::gateway::StoreStatus) every 10 seconds. With a nonzero
+//! `offline`, a timer also runs one before it evicts. The keystore has the two keys in [`KEYS`].
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,8 +3,6 @@
 //! A load reads all versions of a key that this node has. Its `wanted` version is the one that the
 //! request needs: a cluster node that lacks it catches up with the leader first. Every key has
 //! `FIRST_VERSION`, so that value accepts any copy of the key.
-//! The *generation* identifies the keystore that a key came from. It changes when the keystore is
-//! replaced or all cached keys are invalidated.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,7 +1,7 @@
-//! Tests of the gateway actor: probes, keystore replacement and unexpected stops.
+//! Tests of the gateway actor: [status probes](crate::gateway::StoreStatus), keystore replacement
+//! and unexpected stops.
 //!
-//! A *probe* is a status request to the keystore. `hold(true)` makes all calls of a `FaultStore`
-//! block until `hold(false)`.
+//! `hold(true)` makes all calls of a `FaultStore` block until `hold(false)`.
 
 use std::sync::Arc;
 use std::sync::mpsc;

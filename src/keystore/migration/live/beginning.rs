@@ -2,10 +2,10 @@
 //! incomplete.
 //!
 //! Keys are copied from the old keystore (`from`) to the new one (`to`), and clients are served
-//! from the old one until the *cut-over*. The checks rely on *markers*, which are special entries
-//! in the keystores. A server that stops after all keys are copied, but before the cut-over, marks
-//! both keystores as "perhaps moved". If a server then uses one of them on its own, it removes the
-//! marker of that keystore.
+//! from the old one until the [cut-over](keswick_state_machine::Migration). The checks rely on
+//! [migration markers](crate::migration::markers). A server that stops after all keys are copied,
+//! but before the cut-over, marks both keystores as "perhaps moved". If a server then uses one of
+//! them on its own, it removes the marker of that keystore.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -98,7 +98,7 @@ pub async fn ensure_distinct(
 }
 
 /// Returns whether the old keystore of a migration can be served before the new one responds. That
-/// is the case if it has keys, and no marker says that the new one may have been in use.
+/// is the case if it has keys, and no migration marker says that the new one may have been in use.
 ///
 /// # Errors
 ///
@@ -109,8 +109,8 @@ pub async fn can_serve_alone(from: &dyn KeyStore) -> Result<bool, StoreError> {
     Ok(!has_marker && matches!(sample_names(from).await, LookupResult::There(_)))
 }
 
-/// Runs [`check_pair`] unless `allows_missing_keys` is set. Then removes the markers of an earlier
-/// shutdown, because the old keystore is about to be served.
+/// Runs [`check_pair`] unless `allows_missing_keys` is set. Then removes the migration markers of
+/// an earlier shutdown, because the old keystore is about to be served.
 ///
 /// # Errors
 ///
@@ -126,8 +126,9 @@ pub async fn ensure_pair(
     }
 
     if perhaps_moved_marker(from).await?.is_some() {
-        // Remove the old keystore's marker first. In the other order, a crash in between would
-        // leave only that marker, which looks as if a server had used the new keystore on its own.
+        // Remove the old keystore's migration marker first. In the other order, a crash in between
+        // would leave only that marker, which looks as if a server had used the new keystore on its
+        // own.
         markers::delete_if_found(from, KeyName::MOVED).await?;
         markers::delete_if_found(to, KeyName::MOVED).await?;
     }
@@ -151,8 +152,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
 
     let perhaps_moved = perhaps_moved_marker(from).await?;
     if let Some(marker) = &perhaps_moved {
-        // If both keystores were marked and the new one's marker is gone, a server has used the new
-        // keystore on its own. A key may have been deleted and recreated there.
+        // If both keystores were marked and the new one's migration marker is gone, a server has
+        // used the new keystore on its own. A key may have been deleted and recreated there.
         let was_new_used_alone = marker.certainty == Certainty::PerhapsInOldKeystore
             && markers::read(to, KeyName::MOVED).await?.is_none();
         if was_new_used_alone {
@@ -163,7 +164,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
             .into());
         }
     } else {
-        // Any other marker means that the old keystore is incomplete or has been replaced.
+        // Any other migration marker means that the old keystore is incomplete or has been
+        // replaced.
         markers::check_usable(from).await?;
     }
 
@@ -186,8 +188,8 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
         return Ok(());
     }
 
-    // The marker shows that the new keystore once had all keys, so a key that it lacks now may have
-    // been deleted there.
+    // The migration marker shows that the new keystore once had all keys, so a key that it lacks
+    // now may have been deleted there.
     let only_in_old = old_names.difference(&new_names).cloned().collect();
     if let Some(names) = find_names(from, to, only_in_old, KeyComparison::is_difference).await? {
         return Err(MigrationStartError::OnlyInOld {
@@ -238,32 +240,33 @@ impl LiveMigration {
             return Ok(());
         }
 
-        // Check again under the lock: another task may have written the marker, or ended the
-        // migration, in the meantime.
+        // Check again under the lock: another task may have written the migration marker, or ended
+        // the migration, in the meantime.
         let mut incomplete_marker = self.incomplete_marker.lock().await;
         let has_ended = self.is_cut_over() || self.is_shutting_down.load(Ordering::Acquire);
         if has_ended || self.is_marker_written.load(Ordering::Acquire) {
             return Ok(());
         }
 
-        // The marker names the old keystore, which is certainly the one in use.
+        // The migration marker names the old keystore, which is certainly the one in use.
         let text = markers::marker_text(&*self.from, Certainty::Certain)?;
         match self.to.create(KeyName::INCOMPLETE, text.clone()).await {
             Ok(()) => *incomplete_marker = Some(text),
-            // The marker already exists. An earlier process or an abandoned call wrote it.
+            // The migration marker already exists. An earlier process or an abandoned call wrote
+            // it.
             Err(StoreError::Exists) => {
                 *incomplete_marker = markers::read(&*self.to, KeyName::INCOMPLETE).await?;
             }
-            // The previous marker is still being deleted. Copy nothing until a new one can be
-            // written.
+            // The previous migration marker is still being deleted. Copy nothing until a new one
+            // can be written.
             Err(
                 error @ StoreError::Deleted {
                     frees_itself: true, ..
                 },
             ) => return Err(cluster_unavailable(error)),
             Err(error) if error.is_transient() => return Err(error),
-            // The keystore rejects the marker for good, so migrate without it. `is_marker_written`
-            // is set all the same, to prevent further attempts.
+            // The keystore rejects the migration marker for good, so migrate without it.
+            // `is_marker_written` is set all the same, to prevent further attempts.
             Err(problem) => tracing::warn!(
                 %problem,
                 "failed to create the entry '{}' that marks the new keystore as incomplete; do not \

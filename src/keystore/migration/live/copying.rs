@@ -1,9 +1,7 @@
 //! Copies keys in the background, and compares keys again after abandoned calls.
 //!
-//! The background task runs *rounds*. Each round compares all keys of the old and the new keystore,
-//! and copies the missing ones. Between rounds, the task rechecks the *suspects*. These are the
-//! names for which a keystore call was abandoned, such as after a timeout, and may still have taken
-//! effect.
+//! The background task runs [copy rounds](crate::migration::live). Between rounds, the task
+//! rechecks the [suspects](crate::migration::live::suspects::Suspects).
 //!
 //! Two flags say whether another round is needed. `last_round_matched` is set by a round that has
 //! found the keystores equal. If the keystores may differ again, a call to `mark_incomplete`

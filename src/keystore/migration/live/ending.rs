@@ -1,13 +1,12 @@
-//! End of a migration: the cut-over to the new keystore, or the shutdown of the process.
+//! End of a migration: the [cut-over](keswick_state_machine::Migration) to the new keystore, or the
+//! shutdown of the process.
 //!
-//! The *cut-over* switches from serving the old keystore to serving the new one. It compares all
-//! keys while clients keep changing them. Then it blocks key changes, compares only the keys that
-//! seemed to differ, and switches.
+//! The cut-over compares all keys while clients keep changing them. Then it blocks key changes,
+//! compares only the keys that seemed to differ, and switches.
 //!
-//! Both endings update the *markers*, special entries that keep a later start from serving the
-//! wrong keystore. The new keystore loses its "incomplete" marker. The old one is marked as "moved"
-//! after a cut-over. After a shutdown, either may be served next, so both are marked as "perhaps
-//! moved".
+//! Both endings update the [migration markers](crate::migration::markers). The new keystore loses
+//! its "incomplete" marker. The old one is marked as "moved" after a cut-over. After a shutdown,
+//! either may be served next, so both are marked as "perhaps moved".
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -81,9 +80,9 @@ async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError
     }
 }
 
-/// Writes a marker to `store` saying that its keys have moved to `other`. `certainty` selects
-/// "moved" or "perhaps moved". Returns whether `store` has a marker afterwards. A failure is only
-/// logged, because `store` is no longer served.
+/// Writes a migration marker to `store` saying that its keys have moved to `other`. `certainty`
+/// selects "moved" or "perhaps moved". Returns whether `store` has a marker afterwards. A failure
+/// is only logged, because `store` is no longer served.
 async fn mark_moved(store: &dyn KeyStore, other: &dyn KeyStore, certainty: Certainty) -> bool {
     enum MarkerWrite {
         Done,
@@ -263,8 +262,8 @@ impl LiveMigration {
         Arc::new(FallbackKeyStore::new(next, old, uses))
     }
 
-    /// Stops all key changes at shutdown. If the keystores match, writes markers that allow the
-    /// next start to use the new one, or to resume the migration.
+    /// Stops all key changes at shutdown. If the keystores match, writes migration markers that
+    /// allow the next start to use the new one, or to resume the migration.
     pub async fn stop(&self) {
         let _gate = self.change_gate.write().await;
         if self.is_cut_over() {
@@ -291,8 +290,9 @@ impl LiveMigration {
             return;
         }
 
-        // The old keystore's marker records whether the new one was marked too. If so, and the new
-        // one's marker is gone at a later start, a server has used the new keystore on its own.
+        // The old keystore's migration marker records whether the new one was marked too. If so,
+        // and the new one's marker is gone at a later start, a server has used the new keystore on
+        // its own.
         let is_new_marked = mark_moved(&*self.to, &*self.from, Certainty::Perhaps).await;
         let certainty = if is_new_marked {
             Certainty::PerhapsInOldKeystore

@@ -1,9 +1,10 @@
-//! Tracks *suspects*: key names for which the old and the new keystore may differ.
+//! Tracks the [suspects](Suspects), for which the old and the new keystore may differ.
 //!
 //! A name becomes a suspect when a change of its key begins, and the change holds a
 //! [`ChangeGuard`]. If the change finishes, the name is removed again. If the migration stops
-//! waiting for a keystore call, such as after a timeout, the call is *abandoned* but may still take
-//! effect. The name then stays until the background task has compared the key in both keystores.
+//! waiting for a keystore call, such as after a timeout, the call is an *abandoned call*, which may
+//! still take effect. The name then stays until the background task has compared the key in both
+//! keystores.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -53,7 +54,8 @@ impl Suspect {
     }
 }
 
-/// All key names whose change is in progress, or for which an abandoned call may still take effect.
+/// The *suspects*: all key names whose change is in progress, or for which an abandoned call may
+/// still take effect.
 #[derive(Default)]
 pub(super) struct Suspects(Mutex<HashMap<String, Suspect>>);
 

@@ -1,13 +1,11 @@
 //! Tests of migrations during which the new keystore fails or the old one changes. The clock is
 //! paused, and advances when all tasks are idle.
 //!
-//! The *cut-over* ends a migration by switching to the new keystore. A keystore is *served alone*
-//! if a server is configured with only that keystore. A migration writes *markers* into the
-//! keystores, which say that a keystore is incomplete or that its keys have moved.
+//! A keystore is *served alone* if a server is configured with only that keystore.
 //!
-//! `check_usable` only checks the markers of a keystore. `prepare_for_serving` also removes them,
-//! as a server does that starts to serve the keystore alone. `ensure_pair` is what a server runs
-//! when it starts with a migration.
+//! `check_usable` only checks the [migration markers](crate::migration::markers) of a keystore.
+//! `prepare_for_serving` also removes them, as a server does that starts to serve the keystore
+//! alone. `ensure_pair` is what a server runs when it starts with a migration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -320,7 +318,7 @@ async fn a_slow_listing_delays_the_cut_over_but_no_change() {
     assert!(has(&*fixture.new, "key", "1").await);
 }
 
-/// The markers keep any later configuration from serving the wrong keystore.
+/// The migration markers keep any later configuration from serving the wrong keystore.
 #[tokio::test(start_paused = true)]
 async fn an_incomplete_keystore_and_one_whose_keys_moved_are_not_served() {
     let fixture = start_migration();

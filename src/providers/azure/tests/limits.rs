@@ -1,8 +1,7 @@
 //! Tests against a vault with quotas, slow deletion and purge protection. They use the real delays,
 //! in scaled time.
 //!
-//! A *marker* is an entry with which a migration labels a keystore as incomplete. `check_usable`
-//! checks that a keystore may be used, and so fails if it has a marker.
+//! `check_usable` checks that a keystore may be used, and so fails if it has a migration marker.
 
 use std::time::Duration;
 
@@ -105,7 +104,7 @@ async fn markers_are_written_and_removed_repeatedly_despite_purge_protection() {
         let refused = check_usable(&open(&vault).await).await.expect_err("marked");
         assert!(refused.to_string().contains("incomplete"), "{round}");
 
-        // An existing marker is not overwritten.
+        // An existing migration marker is not overwritten.
         let other = SecretBytes::new(b"other".to_vec());
         let again = store.create(KeyName::INCOMPLETE, other).await;
         assert!(matches!(again, Err(StoreError::Exists)), "{again:?}");

@@ -1,11 +1,11 @@
 //! Replaces a leader whose process has exited, without waiting for the end of its lease.
 //!
-//! The *lease* is the time after a leader's last message in which a node votes for no other node.
-//! It only prevents needless elections: no read depends on it, so it is safe to end it early.
+//! The lease only prevents needless elections: no read depends on it, so it is safe to end it
+//! early.
 //!
 //! Each voter keeps a connection to the leader. If that closes and the leader's machine refuses a
-//! new one, the voter treats the lease as expired until it hears from a leader again. A *pre-vote*,
-//! the trial election before each campaign, ensures that a majority has seen the same.
+//! new one, the voter treats the lease as expired until it hears from a leader again. The
+//! [pre-vote](crate::election::pre_vote) ensures that a majority has seen the same.
 
 use std::time::Duration;
 

@@ -10,11 +10,12 @@
 //! an election, and would serve keys that were deleted elsewhere.
 //!
 //! The election loop ([`CampaignController::run`]) repeats one step, which steps down, waits or
-//! campaigns. Two timeouts govern it ([`Timing`]). During the *lease* after a leader's last
-//! message, this node neither votes nor campaigns, unless it has seen the leader exit
-//! (`leader_exit`). After the lease, it campaigns if the leader is certainly down, and otherwise
-//! waits for the longer *election timeout*. As in openraft, a node's *vote* is its current term
-//! together with the candidate or leader that it supports, so the vote changes with every election.
+//! campaigns. Two timeouts govern it ([`Timing`]). During the
+//! [leader lease](crate::settings::Timing::lease), this node neither votes nor campaigns, unless it
+//! has seen the leader exit (`leader_exit`). After the lease, it campaigns if the leader is
+//! certainly down, and otherwise waits for the longer *election timeout*. As in openraft, a node's
+//! *vote* is its current term together with the candidate or leader that it supports, so the vote
+//! changes with every election.
 //!
 //! Slow disks extend all of these timeouts ([`WriteDelay`]).
 
@@ -49,7 +50,7 @@ use crate::view::QuorumContactTracker;
 /// Placeholder node ID, lower than the ID of every real node.
 const PLACEHOLDER_NODE_ID: NodeId = 0;
 
-/// A series of pre-votes (trial elections) in which no majority of the voters responded.
+/// A series of pre-votes in which no majority of the voters responded.
 #[derive(Clone)]
 struct FailedPreVoteStreak {
     /// The voters that responded to the latest pre-vote.
@@ -362,8 +363,8 @@ impl CampaignController {
             .await
     }
 
-    /// Holds a pre-vote (trial election), and campaigns if a majority would vote for this node and
-    /// its vote is still `vote`. `refusals` is the number of consecutive failed pre-votes.
+    /// Holds a pre-vote, and campaigns if a majority would vote for this node and its vote is still
+    /// `vote`. `refusals` is the number of consecutive failed pre-votes.
     async fn campaign_after_pre_vote(
         &self,
         electorate: &Electorate,

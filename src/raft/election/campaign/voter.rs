@@ -1,10 +1,11 @@
-//! Responds to the pre-votes (trial elections) and vote requests of other nodes.
+//! Responds to the [pre-votes](crate::election::pre_vote) and vote requests of other nodes.
 //!
-//! A node votes only after the *lease*, a fixed time since the last message of a leader. A *copy*
-//! is a process that runs on a copy of a member's data directory, such as a cloned virtual machine.
-//! It has the member's node ID, but the other nodes can't reach it, so it must not be elected. Each
-//! process has a random *process ID*. A voter detects a copy by calling the member's address: the
-//! original member responds there, with another process ID than the candidate's.
+//! A node votes only after the [leader lease](crate::settings::Timing::lease). A *member copy* is a
+//! process that runs on a copy of a member's data directory, such as a cloned virtual machine. It
+//! has the member's node ID, but the other nodes can't reach it, so it must not be elected. Each
+//! process has a random [process ID](crate::messages::ProcessId). A voter detects a copy by calling
+//! the member's address: the original member responds there, with another process ID than the
+//! candidate's.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -65,9 +66,9 @@ impl CampaignController {
         !is_leader && !has_call_in_progress && self.is_lease_over()
     }
 
-    /// Responds to a pre-vote (trial election). Reports whether this node can reach the candidate
-    /// and would vote for it, given the candidate's last log ID. `process` is the ID of the
-    /// candidate's process, if its release reports one.
+    /// Responds to a pre-vote. Reports whether this node can reach the candidate and would vote for
+    /// it, given the candidate's last log ID. `process` is the ID of the candidate's process, if
+    /// its release reports one.
     ///
     /// May delay this node's own campaign, and records whether the candidate is a copy.
     pub(crate) async fn pre_vote(

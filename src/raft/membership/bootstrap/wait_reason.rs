@@ -1,6 +1,4 @@
 //! The reasons why a node without data is not a member yet, and when each is reported.
-//!
-//! In each *round*, the node queries all initial members.
 
 use std::fmt;
 use std::time::Duration;

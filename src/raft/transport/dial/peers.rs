@@ -297,9 +297,9 @@ impl Dialer {
 
     /// Returns whether the node at `address` belongs to a second cluster with the same ID.
     ///
-    /// A disaster recovery continues a cluster without its lost members, and *excludes* them for
-    /// good. `excludes` returns whether this cluster has excluded a node. An excluded node belongs
-    /// to a second cluster if it still has a quorum, or if it has excluded this node in turn.
+    /// `excludes` returns whether this cluster has [excluded](keswick_storage::Departure::Excluded)
+    /// a node. An excluded node belongs to a second cluster if it still has a quorum, or if it has
+    /// excluded this node in turn.
     ///
     /// Unlike other calls, this one doesn't make this node leave the cluster if the peer reports it
     /// as excluded.

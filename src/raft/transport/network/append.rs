@@ -1,7 +1,7 @@
-//! Sends log entries, heartbeats and the calls of read barriers to one member.
+//! Sends log entries, heartbeats and the calls of [read barriers](crate::Reads::read_barrier) to
+//! one member.
 //!
-//! A read barrier is a round of heartbeats with which the leader confirms its leadership before a
-//! linearizable read. A *higher vote* is a member's response that it knows a later election.
+//! A *higher vote* is a member's response that it knows a later election.
 
 use std::sync::Arc;
 use std::time::Duration;

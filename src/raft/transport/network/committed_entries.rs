@@ -4,9 +4,9 @@
 //! search, in which it sends the second half of the log again. Nothing is committed during the
 //! search, so on a slow link each failover would take longer.
 //!
-//! Each *step* of the search tests one position, by sending the hundreds of entries that follow it.
-//! For example, a step may send the entries 501 to 800 to learn whether the member has entry 500.
-//! An RPC has a size limit, so that may take several calls, although the first call already answers
+//! Each *search step* tests one position, by sending the hundreds of entries that follow it. For
+//! example, a step may send the entries 501 to 800 to learn whether the member has entry 500. An
+//! RPC has a size limit, so that may take several calls, although the first call already answers
 //! the question.
 //!
 //! Two measures shorten the search:

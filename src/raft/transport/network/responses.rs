@@ -6,8 +6,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use crate::transport::convert::{self, ConvertError};
 use crate::transport::proto;
 
-/// Returns whether `response` is a higher vote (a report of a later election) that the caller must
-/// hide from openraft.
+/// Returns whether `response` is a higher vote that the caller must hide from openraft.
 ///
 /// A higher vote ends openraft's replication task for the member, and openraft fails fatally if it
 /// then hands a Raft snapshot to that task. A lagging member normally gets entries. If it gets only

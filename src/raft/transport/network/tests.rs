@@ -195,8 +195,7 @@ async fn a_response_never_returns_a_vote_for_this_node() {
     assert_eq!(client.replace_own_vote(other), other);
 }
 
-/// Returns the tracker of objections for a candidate that has just started. A voter *objects* if it
-/// has committed entries that the candidate lacks.
+/// Returns the tracker of objections for a candidate that has just started.
 fn new_candidate() -> VoteResponseTracker {
     VoteResponseTracker::new(Arc::new(QuorumContactTracker::new()))
 }

@@ -146,8 +146,8 @@ async fn nothing_is_committed_while_a_majority_has_full_disks() {
         .expect("applied");
 }
 
-/// The last free space of a disk is reserved for *revocations*, which take access away, such as the
-/// deletion of a policy. The log can't have gaps, so earlier entries are stored along with them.
+/// The last free space of a disk is reserved for revocations. The log can't have holes, so earlier
+/// entries are stored along with them.
 #[tokio::test(flavor = "multi_thread")]
 async fn nearly_full_followers_store_a_revocation_and_the_entry_in_front_of_it() {
     let (nodes, disks) = start_three_voters(&config()).await;

@@ -1,8 +1,9 @@
 //! Tests with faulty networks and peers.
 //!
 //! Most tests connect node `one` to node `two` through a proxy, which they control with a number,
-//! the *epoch*. In epoch 0, the proxy accepts connections but holds back their data. In a later
-//! epoch, it relays data. When that epoch ends, its connections go silent without being closed.
+//! the *proxy epoch*. In epoch 0, the proxy accepts connections but holds back their data. In a
+//! later epoch, it relays data. When that epoch ends, its connections go silent without being
+//! closed.
 //!
 //! `rpc_timeout_ms(millis)` is the timeout of a Raft call.
 

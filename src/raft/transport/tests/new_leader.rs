@@ -96,10 +96,9 @@ async fn a_member_that_lacks_committed_entries_receives_them_in_order() {
     assert_eq!(acknowledged_after_election(/* last_stored */ 0).await, 1);
 }
 
-/// openraft finds the end of a member's log by a binary search. Each *step* tests one position by
-/// sending the entries after it, which can take several calls. The first call already gives the
-/// answer, so the client fails the second one, and openraft moves on to a later position. The error
-/// is `Network`, which causes no backoff, unlike `Unreachable`.
+/// openraft finds the end of a member's log by a binary search. The first call of a search step
+/// already gives the answer, so the client fails the second one, and openraft moves on to a later
+/// position. The error is `Network`, which causes no backoff, unlike `Unreachable`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_second_call_of_a_search_step_fails_once_without_a_backoff() {
     let (leader, _member, mut client) = start_pair(LAST_INDEX).await;

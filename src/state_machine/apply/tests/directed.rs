@@ -2,14 +2,13 @@
 //!
 //! The samples take bare numbers:
 //!
-//! - `root(2)` is the root key of epoch 2. Each rotation of the root key starts the next epoch.
+//! - `root(2)` is the root key of epoch 2.
 //! - `sealed(1, 9)` is a dummy ciphertext under the root key of epoch 1, filled with the byte 9.
 //!   `key(1, 9)` and `claim_record(1, 9)` contain that ciphertext.
 //! - `proposal(5, op)` has the request ID 5. Reusing an ID simulates a retry or a late duplicate.
 //!
-//! A *claim* is the lock on a key name in an external keystore. The holder of a claim, and a
-//! migration, are identified by the ID of the request that acquired or began them. The *cut-over*
-//! ends a migration by switching to the new keystore.
+//! The holder of a [claim](crate::ClaimRecord), and a migration, are identified by the ID of the
+//! request that acquired or began them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -4,12 +4,8 @@
 //! The randomized tests apply the same proposals to the model and to the real state, and compare
 //! the outcomes and the records.
 //!
-//! - A *claim* is the lock on a key name in an external keystore.
-//! - A *migration* moves all keys between that keystore and the cluster. While it runs, the `…Copy`
-//!   operations change the cluster's copy of a key.
-//! - *Sealed* data is encrypted with a root key, and an *epoch* numbers a root key. To *reseal*
-//!   data is to encrypt it again with the current root key.
-//! - A key's ID is the ID of the request that created it.
+//! While a [migration](crate::Migration) runs, the `…Copy` operations change the cluster's copy of
+//! a key.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Reads the log mirror, and compares the database's log with it.
 //!
-//! The mirror is a second copy of the Raft log and the vote, in numbered files of records. It is
-//! only synced when the storage is closed. It is therefore known to be complete only if it was
-//! closed, or if the machine hasn't been restarted since it was written.
+//! The [log mirror](crate::log::mirror) consists of numbered files of records. It is only synced
+//! when the storage is closed. It is therefore known to be complete only if it was closed, or if
+//! the machine hasn't been restarted since it was written.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,8 +1,7 @@
-//! Encodes and decodes the records of the log mirror.
+//! Encodes and decodes the records of the [log mirror](crate::log::mirror).
 //!
-//! The mirror is a second copy of the Raft log and the vote, in numbered files. A record consists
-//! of its kind (1 byte), the length of its content (4 bytes, big endian), the content, and a
-//! truncated SHA-256 digest of these three.
+//! A record consists of its kind (1 byte), the length of its content (4 bytes, big endian), the
+//! content, and a truncated SHA-256 digest of these three.
 
 use std::io::{self, Read};
 

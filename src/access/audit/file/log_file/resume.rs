@@ -2,11 +2,12 @@
 //! any damage or gap, which the first write then reports.
 //!
 //! The lines of a log form a hash chain with a random ID, which continues across files and
-//! restarts. The head file identifies the last line, so it shows whether the end of the log was
-//! lost. Damage or a gap is stored as a *finding*, and is written as a `recovered` line.
+//! restarts. The head file shows whether the end of the log was lost. Damage or a gap is stored as
+//! a finding, and is written as a `recovered` line.
 //!
-//! Each file begins with a header line, which says why the file was started. A *rotation* renames
-//! the file after the sequence number of that header (`header_seq`), and starts the next file.
+//! Each file begins with a header line, which says why the file was started. A *log rotation*
+//! renames the file after the sequence number of that header (`header_seq`), and starts the next
+//! file.
 
 use std::io;
 

@@ -6,7 +6,7 @@
 //! remembers an outstanding rename, and the next write continues there.
 //!
 //! Each file begins with a header line, and normally ends with a `close` line. The lines form one
-//! hash chain across all files. The separate head file identifies the last line of that chain.
+//! hash chain across all files.
 //!
 //! `header_seq` is the sequence number of a file's header, and normally becomes its `NUMBER`. An
 //! *invalid tail* is whatever follows the last valid line of a file, such as an incomplete line.

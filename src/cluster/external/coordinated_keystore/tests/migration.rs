@@ -1,9 +1,5 @@
 //! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests
 //! add clients, crashes, lost responses and delayed writes.
-//!
-//! A migration copies all keys from a source to a target, and is then *complete*. It ends with a
-//! *cut-over* to the target, or with a *roll-back* to the source. A node takes a *claim* (lock) on
-//! a key name while it changes or copies the key.
 
 mod last_copies;
 
@@ -572,7 +568,7 @@ async fn all_keys_are_compared_before_a_cut_over() {
             .create(replaced, value(b"replaced"))
             .await
             .expect("created");
-        // A key that only the source has is copied to the target before the cut-over.
+        // A key that only the source keystore has is copied to the target before the cut-over.
         if into_cluster {
             fixture
                 .external
@@ -599,7 +595,7 @@ async fn all_keys_are_compared_before_a_cut_over() {
 }
 
 /// The keys of an unreachable keystore are safe in the cluster, but can't be compared with their
-/// source.
+/// source keystore.
 #[tokio::test(start_paused = true)]
 async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
     let fixture = MigrationFixture::with_external_keys();
@@ -690,7 +686,7 @@ async fn copied_keys_are_served_while_the_source_keystore_is_down() {
     fixture.external.set_down(true);
     let found = follower.get(name("k")).await.expect("a key");
     assert!(found == value(b"v"));
-    // Without the source, the node can't be sure that a key doesn't exist.
+    // Without the source keystore, the node can't be sure that a key doesn't exist.
     let absent = follower.get(name("absent")).await;
     assert!(matches!(absent, Err(StoreError::Unreachable { .. })));
 }

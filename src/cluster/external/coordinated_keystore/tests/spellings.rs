@@ -1,5 +1,5 @@
-//! Tests with a case-insensitive keystore, in which claims (locks) on different spellings refer to
-//! the same key.
+//! Tests with a case-insensitive keystore, in which claims on different spellings refer to the same
+//! key.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Describes for the operator how the cluster differs from a node's *old data*: the data that the
-//! node had before another site took over the cluster.
+//! Describes for the operator how the cluster differs from a node's
+//! [former data](keswick_wire::diagnosis::FormerData).
 
 use keswick_base::stored_name::StoredName;
 use keswick_base::text::lists;

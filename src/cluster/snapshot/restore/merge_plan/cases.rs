@@ -7,7 +7,8 @@ use super::key_comparison::{diverged_versions, is_same_key};
 use super::sides::{Entry, Sides, Usage};
 use crate::root_key::seals::SealError;
 
-/// The cluster's entry that a [source](Sides::snapshot) is compared with.
+/// The *counterpart*: the cluster's entry that a [snapshot entry](Sides::snapshot) is compared
+/// with.
 pub(super) enum Counterpart<'a> {
     /// The cluster has the same key or secret. Either side may have further versions.
     Same(&'a Entry),
@@ -16,47 +17,49 @@ pub(super) enum Counterpart<'a> {
     Absent,
 }
 
-/// The situation of a source that is not an added key. An [`Entry`] is its counterpart.
+/// The situation of a snapshot entry that is not an added key. An [`Entry`] is its counterpart.
 #[derive(Clone, Copy)]
 pub(super) enum Case<'a> {
-    /// The cluster uses the source, whether or not the snapshot does.
+    /// The cluster uses the snapshot entry, whether or not the snapshot does.
     InUse(&'a Entry),
-    /// Both sides have removed the source.
+    /// Both sides have removed the snapshot entry.
     RemovedOnBothSides(&'a Entry),
-    /// The source is current, but the cluster has removed it. Its name is free.
+    /// The snapshot entry is current, but the cluster has removed it. Its name is free.
     RemovedInCluster(&'a Entry),
-    /// The source is current, but the cluster has removed it, and has used its name again.
+    /// The snapshot entry is current, but the cluster has removed it, and has used its name again.
     Replaced(&'a Entry),
-    /// The cluster's key with the source's ID or name has other material.
+    /// The cluster's key with the snapshot entry's ID or name has other material.
     Conflicting,
-    /// The cluster has deleted the source for good, and has used its name again.
+    /// The cluster has deleted the snapshot entry for good, and has used its name again.
     PurgedAndReplaced,
-    /// The cluster has deleted the source for good.
+    /// The cluster has deleted the snapshot entry for good.
     Purged,
-    /// The cluster knows nothing of the source.
+    /// The cluster knows nothing of the snapshot entry.
     Missing,
-    /// The source is removed and missing, but its name has as many removed keys as are allowed.
+    /// The snapshot entry is removed and missing, but its name has as many removed keys as are
+    /// allowed.
     NoCapacity,
 }
 
-/// The situation of a source that is an added key. An [`Entry`] is its counterpart.
+/// The situation of a snapshot entry that is an added key. An [`Entry`] is its counterpart.
 #[derive(Clone, Copy)]
 pub(super) enum AddedCase<'a> {
-    /// The cluster has the source as part of the same owner.
+    /// The cluster has the snapshot entry as part of the same owner.
     Attached(&'a Entry),
-    /// The cluster has the source, but not as part of that owner.
+    /// The cluster has the snapshot entry, but not as part of that owner.
     Detached(&'a Entry),
-    /// The cluster has a key with the source's ID, but with other material in a version.
+    /// The cluster has a key with the snapshot entry's ID, but with other material in a version.
     Conflicting { is_attached: bool },
-    /// The cluster has deleted the source for good.
+    /// The cluster has deleted the snapshot entry for good.
     Purged,
-    /// The cluster knows nothing of the source.
+    /// The cluster knows nothing of the snapshot entry.
     Missing,
-    /// The source is missing, but its owner has as many added keys as are allowed.
+    /// The snapshot entry is missing, but its owner has as many added keys as are allowed.
     NoCapacity,
 }
 
-/// Returns each source that is not an added key with its case. `find` looks for a counterpart.
+/// Returns each snapshot entry that is not an added key with its case. `find` looks for a
+/// counterpart.
 pub(super) fn cases<'a>(
     sides: &'a Sides<'a>,
     find: fn(&'a Sides<'a>, &Entry) -> Result<Counterpart<'a>, SealError>,
@@ -94,8 +97,8 @@ pub(super) fn cases<'a>(
     Ok(cases)
 }
 
-/// Looks for the counterpart of a key: the key with its ID, or the current key if the source is
-/// current too.
+/// Looks for the counterpart of a key: the key with its ID, or the current key if the snapshot
+/// entry is current too.
 pub(super) fn counterpart_of_key<'a>(
     sides: &'a Sides<'a>,
     source: &Entry,
@@ -109,7 +112,7 @@ pub(super) fn counterpart_of_key<'a>(
 
     let is_added_key = by_id.is_some_and(|entry| entry.owner().is_some());
     let candidates = if is_added_key {
-        // The cluster has attached the source to another key, so only the ID identifies it.
+        // The cluster has attached the snapshot entry to another key, so only the ID identifies it.
         [by_id, None]
     } else {
         // Try the name first. A key that was migrated out of the cluster and back is current under

@@ -1,8 +1,5 @@
-//! The reasons why a merge leaves something out, each with its remedy.
-//!
-//! A merge adds the keys of a snapshot file to a running cluster. An *added key* is a removed key
-//! that has been made part of another key of the same name, which then also decrypts its
-//! ciphertexts.
+//! The reasons why a [merge](keswick_state_machine::MergedKey) leaves something out, each with its
+//! remedy.
 
 /// Reason why a merge skips all or part of a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]

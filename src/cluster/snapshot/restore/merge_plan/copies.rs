@@ -1,6 +1,7 @@
 //! Copies records of the snapshot for a merge into the cluster. Each copy is re-encrypted with the
-//! cluster's root key. Its deadlines are converted to the *cluster clock*, which counts the hours
-//! that a cluster has been running, and so differs from the clock in the snapshot.
+//! cluster's root key. Its deadlines are converted to the
+//! [cluster clock](keswick_state_machine::State::hours), which differs from the clock in the
+//! snapshot.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,10 @@
 //! Plans the merge of a key, with one action for each of its [`Case`]s. The merge plans again after
-//! it has committed a plan, so the next plan can finish what this one leaves out. The *parts* of a
-//! key are its added keys, see [`Entry`].
+//! it has committed a plan, so the next plan can finish what this one leaves out. Here, the
+//! [added keys](keswick_state_machine::RemovedStage::Added) of a key are called its parts.
 //!
-//! A plan has steps, and records what the cluster lacks or has deleted. From that, callers
-//! decide whether the snapshot is still needed. A gap matters more for a key in use than for a
-//! removed one, so each finding comes with a [`Usage`].
+//! A plan has steps, and records what the cluster lacks or has deleted. From that, callers decide
+//! whether the snapshot is still needed. A loss matters more for a key in use than for a removed
+//! one, so each finding comes with a [`Usage`].
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ struct Planner<'a> {
     plan: Plan,
 }
 
-/// The attributes of a source, checked against the cluster.
+/// The attributes of a snapshot entry, checked against the cluster.
 struct CheckedAttributes {
     /// The attributes without the aliases that the cluster already uses.
     attributes: KeyAttributes,
@@ -58,8 +58,8 @@ impl Planner<'_> {
                 self.merge_into_counterpart(source, counterpart)?;
                 self.plan.found_deletion_in_cluster = true;
             }
-            // The cluster has removed the source, and a newer key has its name. The conflict asks
-            // the operator to add the source to that key.
+            // The cluster has removed the snapshot entry, and a newer key has its name. The
+            // conflict asks the operator to add the snapshot entry to that key.
             Case::Replaced(counterpart) => {
                 self.merge_into_counterpart(source, counterpart)?;
                 self.plan.report(MergeConflict::NotAdded);
@@ -98,8 +98,8 @@ impl Planner<'_> {
     /// Gives `counterpart` the attributes, versions and parts that only `source` has.
     ///
     /// Versions have *diverged* if the two keys have different material under one number. The
-    /// counterpart keeps its own. The source's diverged versions become one more part, so that they
-    /// decrypt too.
+    /// counterpart keeps its own. The snapshot entry's diverged versions become one more part, so
+    /// that they decrypt too.
     fn merge_into_counterpart(
         &mut self,
         source: &Entry,
@@ -109,8 +109,8 @@ impl Planner<'_> {
         let counterpart_usage = sides.cluster.usage(counterpart);
 
         let diverged = diverged_versions(sides, source, counterpart)?;
-        // A part never signs, so the source's diverged versions will only verify signatures. The
-        // operator must know that.
+        // A part never signs, so the snapshot entry's diverged versions will only verify
+        // signatures. The operator must know that.
         let is_signing_key = source.key.record.signing_type().is_some();
         if !diverged.is_empty() && is_signing_key && counterpart_usage == Usage::InUse {
             self.plan.report(MergeConflict::OtherSigningVersion);
@@ -227,7 +227,8 @@ impl Planner<'_> {
     }
 
     /// Returns whether the cluster rejects `CreateKey` and `AddVersion`. It does so after it has
-    /// lost a site (data center), while it waits for that site's keys to be merged.
+    /// lost a [site](keswick_state_machine::Sites), while it waits for that site's keys to be
+    /// merged.
     fn accepts_only_merge_ops(&self) -> bool {
         self.sides.cluster.state.awaits_merge()
     }
@@ -358,7 +359,7 @@ impl Planner<'_> {
     }
 
     /// Checks which attributes of `source` the cluster's `key` can get. Returns `None` if the
-    /// source has no attributes.
+    /// snapshot entry has no attributes.
     fn check_attributes(&self, source: &Entry, key: RequestId) -> Option<CheckedAttributes> {
         let mut attributes = source.key.attributes.clone()?;
 

@@ -1,7 +1,7 @@
 //! Plans the merge of a KV secret.
 //!
-//! Each secret of a path is an [`Entry`]. A single version is *readable* until a client deletes it.
-//! It is *erased* once its value is gone for good.
+//! Each secret of a path is an [`Entry`]. A version of a secret is *readable* until a client
+//! deletes it. It is erased once its value is gone for good.
 //!
 //! Secrets are stored like keys, so the operations and fields here are named after keys.
 //!
@@ -28,27 +28,29 @@ pub(super) fn plan(sides: &Sides<'_>) -> Result<Plan, SealError> {
         // secret.
         let usage = sides.snapshot.usage(source);
         match case {
-            // The cluster has the source as its current secret, or both sides have removed it.
+            // The cluster has the snapshot entry as its current secret, or both sides have removed
+            // it.
             Case::InUse(counterpart) | Case::RemovedOnBothSides(counterpart) => {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
             }
-            // Only the cluster has removed the source. It stays removed.
+            // Only the cluster has removed the snapshot entry. It stays removed.
             Case::RemovedInCluster(counterpart) => {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
                 plan.found_deletion_in_cluster = true;
             }
-            // The cluster has removed the source, and a newer secret has its path.
+            // The cluster has removed the snapshot entry, and a newer secret has its path.
             Case::Replaced(counterpart) => {
                 merge_into_counterpart(sides, source, counterpart, &mut plan)?;
                 plan.report(MergeConflict::OtherSecret);
             }
             // The cluster's secret with this ID or path has other values.
             Case::Conflicting => plan.leave_out_material(MergeConflict::OtherSecret, usage),
-            // The cluster has purged the source, and a newer secret has its path.
+            // The cluster has purged the snapshot entry, and a newer secret has its path.
             Case::PurgedAndReplaced => plan.report(MergeConflict::OtherSecret),
-            // The cluster remembers having purged the source, so the merge doesn't bring it back.
+            // The cluster remembers having purged the snapshot entry, so the merge doesn't bring it
+            // back.
             Case::Purged => plan.found_deletion_in_cluster |= source.is_current(),
-            // The cluster neither has the source nor remembers having deleted it.
+            // The cluster neither has the snapshot entry nor remembers having deleted it.
             Case::Missing => {
                 let name = sides.name.to_owned();
                 let keys = vec![sides.copy(source)?];
@@ -88,8 +90,8 @@ fn merge_into_counterpart(
     Ok(())
 }
 
-/// Looks for the secret with the ID of `source`, or else for the current secret if the source is
-/// current too.
+/// Looks for the secret with the ID of `source`, or else for the current secret if the snapshot
+/// entry is current too.
 fn counterpart_of_secret<'a>(
     sides: &'a Sides<'a>,
     source: &Entry,
@@ -146,7 +148,7 @@ fn is_first_version_same(
     }
 
     // Erasing a first version leaves a placeholder without the value. The placeholder keeps the
-    // *origin*, which identifies the write that created the secret.
+    // origin of the secret.
     let is_erased = source.is_first_version_erased() || counterpart.is_first_version_erased();
     let has_same_origin =
         decode_both(&first, &other_first).is_some_and(|(left, right)| left.origin == right.origin);

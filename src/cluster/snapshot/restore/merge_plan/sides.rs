@@ -21,11 +21,8 @@ pub(crate) enum Usage {
 }
 
 /// A key or a KV secret on one side of a merge. Its *material* is the confidential bytes of its
-/// versions. An entry is one of these:
-///
-/// * *Current*: clients get it under its name. A name has at most one.
-/// * *Removed*: it is deleted, but can be restored until it is *purged*.
-/// * An *added key*: a removed key that an operator has attached to a newer key, its *owner*.
+/// versions. An entry is current, [removed](keswick_state_machine::RemovedKeyRecord), or an
+/// [added key](keswick_state_machine::RemovedStage::Added).
 ///
 /// For example, the key `k` is removed by mistake, and a client creates a new `k`. The operator
 /// adds the old key to the new one, so that `k` decrypts the ciphertexts of both.
@@ -126,7 +123,7 @@ impl Side<'_> {
 
 /// Both sides of the merge of one name.
 pub(super) struct Sides<'a> {
-    /// Has the *sources*: the entries to merge.
+    /// Has the *snapshot entries*: the entries to merge.
     pub(super) snapshot: Side<'a>,
     /// Has their [`Counterpart`](super::cases::Counterpart)s.
     pub(super) cluster: Side<'a>,
@@ -153,7 +150,7 @@ impl<'a> Sides<'a> {
         }
     }
 
-    /// Decrypts the version `number` of a source and of its counterpart.
+    /// Decrypts the version `number` of a snapshot entry and of its counterpart.
     pub(super) fn open_both(
         &self,
         number: u32,
@@ -167,7 +164,7 @@ impl<'a> Sides<'a> {
         ])
     }
 
-    /// Decrypts the first version of a source and of its counterpart.
+    /// Decrypts the first version of a snapshot entry and of its counterpart.
     pub(super) fn open_first_versions(
         &self,
         source: &Entry,

@@ -1,8 +1,7 @@
 //! Tests of merge plans. They apply the plans directly to states, without a running cluster.
 //!
 //! Both sides of a merge are a [`TestCluster`]. The first argument of `TestCluster::new` selects a
-//! sample root key, and the second is the feature level. An *added key* is a removed key that
-//! decrypts as part of a newer key.
+//! sample root key, and the second is the feature level.
 
 mod histories;
 mod properties;
@@ -631,8 +630,8 @@ fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
     );
 }
 
-/// The credentials of AWS KMS clients are derived from one key, here "clients". Each change to them
-/// is a numbered *record*, which is stored like a key, with salts in its creator field.
+/// The clients key is called "clients" here. Each AWS secret record is stored like a key, with
+/// salts in its creator field.
 #[test]
 fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster() {
     let add_record = |cluster: &mut TestCluster, number| {

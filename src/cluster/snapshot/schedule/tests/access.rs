@@ -1,7 +1,7 @@
-//! Tests the early files that changes of policies and identities cause.
+//! Tests the [early files](crate::snapshot::schedule::retention::FileKind) that changes of policies
+//! and identities cause.
 //!
-//! An *early* snapshot file saves important changes before the next regular file is due. The tests
-//! run on a [`Site`], which has three nodes and a simulated clock.
+//! The tests run on a [`Site`], which has three nodes and a simulated clock.
 
 use keswick_state_machine::{AssignmentRecord, KeyUse, LastUse, PolicyRecord};
 

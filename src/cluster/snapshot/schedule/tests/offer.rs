@@ -1,13 +1,8 @@
 //! Tests what the nodes offer and confirm to a backup job.
 //!
 //! A backup job lists and downloads the snapshot files of the nodes. With its listing, a node
-//! *confirms* how complete its newest file is: the *lag* is the number of seconds since the file
-//! was last known to have every change. The tests run on a [`Site`], which has three nodes and a
-//! simulated clock.
-//!
-//! A *regular* file is due once per interval. Nodes *announce* the time of their latest regular
-//! file to each other. Between two regular files, a node saves important changes in an *early*
-//! file.
+//! confirms how complete its newest file is, by reporting the file's lag in seconds. The tests run
+//! on a [`Site`], which has three nodes and a simulated clock.
 
 use keswick_raft::{ConfirmedState, SnapshotFileSource as _, SnapshotReadError};
 use keswick_state_machine::{RequestId, SettingChange, VersionChange, VersionRecord, VersionStage};

@@ -1,7 +1,5 @@
 //! Tests the plans for dead and returning hosts, for a cluster that is down, and for lost files.
 //!
-//! The *directory* is the operator's copy of the hosts' files.
-//!
 //! A plan is described as the hosts in their order, each with its changes in brackets, such as
 //! `node2 [write config.yml] node1 []`. A case's `expected` is only a part of that description, or
 //! of the refusal. The index of `node1` in `hosts` and `members` is 0.

@@ -1,8 +1,8 @@
 //! Tests conflicts between the directory and the hosts, and new certificates and join secrets.
 //!
-//! The *directory* is the operator's copy of the hosts' files. `configure` and `write` change only
-//! the directory, and `deploy` changes both the directory and a host. If a file was changed on its
-//! host, `request.keep` (the Ansible variable `kes_keep`) decides which side wins.
+//! `configure` and `write` change only the directory, and `deploy` changes both the directory and a
+//! host. If a file was changed on its host, `request.keep` (the Ansible variable `kes_keep`)
+//! decides which side wins.
 //!
 //! A plan is described as the hosts in their order, each with its changes in brackets, such as
 //! `node2 [write config.yml] node1 []`. A case's `expected` is only a part of that description, or

@@ -5,8 +5,8 @@
 //! files of the three hosts: in `"ab a a"`, only the first host has `b` as its second key. The
 //! cluster's active key is `a`, unless a test activates another one.
 //!
-//! The *directory* is the operator's copy of the hosts' files. A plan is described as the hosts,
-//! each with its changes in brackets, such as `node2 [write root.key] node1 []`.
+//! A plan is described as the hosts, each with its changes in brackets, such as
+//! `node2 [write root.key] node1 []`.
 
 use RotationStage::{AddKey, DropFormer, PreferKey};
 

@@ -1,8 +1,6 @@
 //! Tests that the end of a migration destroys no last copy of a key, and names what it leaves out.
 //!
-//! The fixture has a leader and a follower that share the keystore `external`. A migration ends
-//! with a *cut-over* to its target, or a *roll-back* to its source. A node takes a *claim* (lock)
-//! on a key name while it changes the key.
+//! The fixture has a leader and a follower that share the keystore `external`.
 
 use keswick_wire::migration::MigrationReport;
 

@@ -1,12 +1,8 @@
 //! Properties that every merge of a snapshot into a cluster must have.
 //!
-//! A generated case consists of two *histories*: random operations on one encryption key, signing
-//! key or secret. The snapshot and the cluster share the first operations, and then diverge. In
-//! some cases the cluster has also lost a site (data center), and accepts new keys only from a
-//! merge.
-//!
-//! A deleted key can be *added* to a newer key of the same name, its *owner*, which then decrypts
-//! its ciphertexts too. A *purged* key and an *erased* version are deleted for good.
+//! A generated case consists of two *operation histories*: random operations on one encryption key,
+//! signing key or secret. The snapshot and the cluster share the first operations, and then
+//! diverge. In some cases the cluster has also lost a site, and accepts new keys only from a merge.
 
 use proptest::prelude::*;
 
