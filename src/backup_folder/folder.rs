@@ -86,7 +86,7 @@ impl PartialOrd for SnapshotName {
 impl SnapshotName {
     /// Returns `None` unless a node could have chosen `name`, so the result is safe in a path.
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let (unmarked, state) = split_mark(name);
+        let (unmarked, state) = split_state_suffix(name);
         let stem = unmarked.strip_suffix(".snapshot")?;
         let (cluster, time) = parse_stem(stem.strip_suffix(".early").unwrap_or(stem))?;
 
@@ -112,7 +112,7 @@ impl SnapshotName {
 
     /// Returns the name without its state suffix.
     pub(crate) fn unmarked(&self) -> &str {
-        split_mark(&self.name).0
+        split_state_suffix(&self.name).0
     }
 
     /// Returns whether the time in the name is ahead of this machine's clock.
@@ -123,7 +123,7 @@ impl SnapshotName {
 }
 
 /// Splits `name` into the part before its state suffix, and the state that the suffix stands for.
-fn split_mark(name: &str) -> (&str, SnapshotState) {
+fn split_state_suffix(name: &str) -> (&str, SnapshotState) {
     for state in [SnapshotState::LostKeys, SnapshotState::Unverified] {
         if let Some(with_dot) = name.strip_suffix(state.name())
             && let Some(unmarked) = with_dot.strip_suffix('.')

@@ -56,7 +56,7 @@ pub use root_key::share_collector::KeyShareCollector;
 pub use root_key::unseal_progress::NodeSealed;
 pub use root_key::unusable_share::UnusableShare;
 pub use secrets::{SecretError, SecretStore, SecretVersionChange};
-pub use snapshot::bucket::{list_snapshots, read_object, snapshot_marker};
+pub use snapshot::bucket::{list_snapshots, read_object, state_object_name};
 pub use snapshot::coverage::BackupCoverage;
 pub use snapshot::open::{OpenSnapshotError, read_snapshot};
 pub use snapshot::record::BackupRecord;

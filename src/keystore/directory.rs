@@ -28,7 +28,7 @@
 
 mod case;
 mod error;
-mod marks;
+mod probe_files;
 mod stale;
 mod stamps;
 mod sync;

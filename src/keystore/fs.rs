@@ -280,8 +280,8 @@ impl AsyncDirectory {
 
     /// Creates a probe file, which other nodes look for to check that they see the same directory.
     /// Returns its name, or `None` if the file can't be written.
-    pub async fn create_marker(&self) -> Option<String> {
-        self.run(&self.probes, |directory| Ok(directory.create_marker()))
+    pub async fn create_probe_file(&self) -> Option<String> {
+        self.run(&self.probes, |directory| Ok(directory.create_probe_file()))
             .await
             .ok()
             .flatten()
@@ -292,16 +292,18 @@ impl AsyncDirectory {
     /// # Errors
     ///
     /// [`StoreError`] if the directory can't be accessed.
-    pub async fn has_marker(&self, marker: &str) -> Result<bool, StoreError> {
+    pub async fn has_probe_file(&self, marker: &str) -> Result<bool, StoreError> {
         let marker = marker.to_owned();
-        self.run(&self.probes, move |directory| directory.has_marker(&marker))
-            .await
+        self.run(&self.probes, move |directory| {
+            directory.has_probe_file(&marker)
+        })
+        .await
     }
 
     /// Removes a probe file. Ignores errors, because a leftover probe file is harmless.
-    pub async fn remove_marker(&self, marker: String) {
+    pub async fn remove_probe_file(&self, marker: String) {
         let removal = self.run(&self.probes, move |directory| {
-            directory.remove_marker(&marker);
+            directory.remove_probe_file(&marker);
             Ok(())
         });
         let _ = removal.await;

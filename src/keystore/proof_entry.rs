@@ -46,15 +46,15 @@ async fn is_same_directory(
     second: &AsyncDirectory,
 ) -> Result<bool, StoreError> {
     let marker = first
-        .create_marker()
+        .create_probe_file()
         .await
         .ok_or_else(|| StoreError::Failed {
             store: "keystore",
             source: "failed to create a file in the directory".into(),
         })?;
 
-    let is_seen = second.has_marker(&marker).await;
-    first.remove_marker(marker).await;
+    let is_seen = second.has_probe_file(&marker).await;
+    first.remove_probe_file(marker).await;
     is_seen
 }
 

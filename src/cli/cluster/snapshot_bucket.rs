@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use keswick_base::tasks::task;
 use keswick_client::{Client, ClientError, SavedSnapshot};
-use keswick_cluster::{list_snapshots, read_object, snapshot_marker};
+use keswick_cluster::{list_snapshots, read_object, state_object_name};
 use keswick_config::cluster::{S3Config, S3Url, SnapshotPlace};
 use keswick_config::env::process_variable;
 use keswick_config::keystore::AwsConfig;
@@ -137,7 +137,7 @@ impl BucketPath {
     ) -> Result<SavedSnapshot, ClientError> {
         let bucket = &*self.bucket;
         let write_error = |error| self.error("write", error);
-        let marker = snapshot_marker(&self.name, SnapshotState::Verified);
+        let marker = state_object_name(&self.name, SnapshotState::Verified);
 
         // The state object's name starts with that of the snapshot, so this listing finds both.
         let objects_with_prefix = bucket

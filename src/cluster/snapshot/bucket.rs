@@ -25,7 +25,7 @@ const MARKED_STATES: [SnapshotState; 3] = [
 ];
 
 /// Returns the name of the state object that records `state` for the snapshot `name`.
-pub fn snapshot_marker(name: &str, state: SnapshotState) -> String {
+pub fn state_object_name(name: &str, state: SnapshotState) -> String {
     format!("{name}.{}", state.name())
 }
 
@@ -42,7 +42,7 @@ pub async fn list_snapshots(
     let (markers, objects): (Vec<_>, Vec<_>) =
         bucket.list(prefix).await?.into_iter().partition(|object| {
             let is_marker =
-                |state: &SnapshotState| object.name.ends_with(&snapshot_marker("", *state));
+                |state: &SnapshotState| object.name.ends_with(&state_object_name("", *state));
             object.bytes == 0 && MARKED_STATES.iter().any(is_marker)
         });
     let markers = markers
@@ -53,7 +53,7 @@ pub async fn list_snapshots(
     let with_state = objects.into_iter().map(|object| {
         let state = MARKED_STATES
             .into_iter()
-            .find(|state| markers.contains(&snapshot_marker(&object.name, *state)));
+            .find(|state| markers.contains(&state_object_name(&object.name, *state)));
         (object, state.unwrap_or(SnapshotState::NotReadBack))
     });
     Ok(with_state.collect())

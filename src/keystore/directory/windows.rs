@@ -42,9 +42,9 @@ impl Directory {
         get(&str) -> Result<SecretBytes, StoreError>;
         delete(&str) -> Result<(), StoreError>;
         list(&str, Option<&str>, usize) -> Result<Page, StoreError>;
-        create_marker() -> Option<String>;
-        has_marker(&str) -> Result<bool, StoreError>;
-        remove_marker(&str) -> ();
+        create_probe_file() -> Option<String>;
+        has_probe_file(&str) -> Result<bool, StoreError>;
+        remove_probe_file(&str) -> ();
         has_external_removals() -> bool;
     }
 }

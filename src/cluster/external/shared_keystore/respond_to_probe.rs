@@ -85,7 +85,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             let Some(files) = self.store.files() else {
                 return KeystoreProbeResult::Other;
             };
-            match files.has_marker(&probe.mark).await {
+            match files.has_probe_file(&probe.mark).await {
                 Ok(true) => has_mark = true,
                 Ok(false) => return KeystoreProbeResult::Other,
                 Err(_) => return KeystoreProbeResult::Away,

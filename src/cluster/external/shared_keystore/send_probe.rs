@@ -70,7 +70,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
         let nonce = random::array::<16>().ok()?;
         let mark = match self.store.files() {
-            Some(files) => files.create_marker().await,
+            Some(files) => files.create_probe_file().await,
             None => None,
         };
 
@@ -96,7 +96,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
 
         if let (Some(files), Some(mark)) = (self.store.files(), mark) {
-            files.remove_marker(mark).await;
+            files.remove_probe_file(mark).await;
         }
         if let Some(entry) = entry {
             let _ =

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use super::storage::{FileContent, SnapshotStorage, StorageError, StoredFile, check_read_back};
 use crate::root_key::seals::RecordSealer;
-use crate::snapshot::bucket::{list_snapshots, read_object, snapshot_marker};
+use crate::snapshot::bucket::{list_snapshots, read_object, state_object_name};
 use crate::snapshot::open::read_selection;
 use crate::snapshot::save::write_snapshot;
 
@@ -34,7 +34,7 @@ impl SnapshotBucket {
     }
 
     fn mark(&self, name: &str, state: SnapshotState) -> io::Result<()> {
-        let marker = snapshot_marker(name, state);
+        let marker = state_object_name(name, state);
         self.run(self.bucket.put(&marker, Vec::new().into()))
     }
 
@@ -106,7 +106,7 @@ impl SnapshotStorage for SnapshotBucket {
     fn remove(&self, name: &str) -> io::Result<()> {
         // Delete the state object first, because after an interruption the next cleanup would find
         // a leftover snapshot, but not a leftover state object.
-        let marker = snapshot_marker(name, SnapshotState::Verified);
+        let marker = state_object_name(name, SnapshotState::Verified);
         self.run(self.bucket.delete(&marker))?;
         self.run(self.bucket.delete(name))
     }

@@ -12,14 +12,14 @@ use crate::StoreError;
 
 impl Directory {
     /// Creates a probe file and returns its name, or `None` if the file can't be written.
-    pub(crate) fn create_marker(&self) -> Option<String> {
+    pub(crate) fn create_probe_file(&self) -> Option<String> {
         let marker = stale::temporary_name().ok()?;
         let write_result = self.with_path_check(|| self.write_exclusive(&marker, &[]));
         write_result.is_ok().then_some(marker)
     }
 
     /// Returns whether the probe file `marker` exists in this directory.
-    pub(crate) fn has_marker(&self, marker: &str) -> Result<bool, StoreError> {
+    pub(crate) fn has_probe_file(&self, marker: &str) -> Result<bool, StoreError> {
         if !stale::is_temporary_name(marker) {
             return Ok(false);
         }
@@ -33,7 +33,7 @@ impl Directory {
     }
 
     /// Removes a probe file. Ignores errors, because a leftover probe file is harmless.
-    pub(crate) fn remove_marker(&self, marker: &str) {
+    pub(crate) fn remove_probe_file(&self, marker: &str) {
         if stale::is_temporary_name(marker) {
             let _ = unlinkat(&self.opened, marker, AtFlags::empty());
         }
@@ -51,17 +51,17 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let open = |name: &str| Directory::open(&root.path().join(name), "fs").expect("opened");
         let (first, same, other) = (open("a"), open("a"), open("b"));
-        let marker = first.create_marker().expect("a mark");
-        assert!(same.has_marker(&marker).expect("known"));
-        assert!(!other.has_marker(&marker).expect("known"));
+        let marker = first.create_probe_file().expect("a mark");
+        assert!(same.has_probe_file(&marker).expect("known"));
+        assert!(!other.has_probe_file(&marker).expect("known"));
         assert!(same.list("", None, 9).expect("a page").names.is_empty());
         // The functions for probe files can't be used to probe or remove other files.
         std::fs::write(root.path().join("a/key"), "x").expect("a file");
-        assert!(!first.has_marker("key").expect("known"));
-        first.remove_marker("key");
+        assert!(!first.has_probe_file("key").expect("known"));
+        first.remove_probe_file("key");
         first.get("key").expect("still there");
-        first.remove_marker(&marker);
-        assert!(!same.has_marker(&marker).expect("known"));
+        first.remove_probe_file(&marker);
+        assert!(!same.has_probe_file(&marker).expect("known"));
     }
 
     #[test]
@@ -72,7 +72,7 @@ mod tests {
         mode(0o500).expect("read-only");
         // The superuser can write even to a read-only directory.
         let may_write = std::fs::write(root.path().join("x"), "").is_ok();
-        assert_eq!(directory.create_marker().is_some(), may_write);
+        assert_eq!(directory.create_probe_file().is_some(), may_write);
         mode(0o700).expect("writable");
     }
 }
