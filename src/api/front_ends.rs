@@ -1,6 +1,9 @@
 //! Selects the API that handles a request. To add an API, implement
 //! [`FrontEndOperation`](crate::request::dispatch::FrontEndOperation) and call it here.
 //!
+//! Each API has its own module. Its settings pass from `config` through `node/routes.rs` to
+//! `api/settings.rs`.
+//!
 //! Hot path.
 
 use keswick_wire::routes;

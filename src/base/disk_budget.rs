@@ -3,6 +3,8 @@
 //!
 //! The free space that a use must leave is its *reserve*. A rewrite copies the current state into a
 //! new database, to free space or to erase deleted data.
+//!
+//! A new use needs a variant of `DiskUse`, and its figure in `docs/reference/limits.md`.
 
 use std::path::Path;
 

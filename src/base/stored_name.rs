@@ -2,6 +2,9 @@
 //!
 //! Only this file knows how the two differ: a secret is stored as `/MOUNT/PATH`, and no key name
 //! has a slash.
+//!
+//! Code that walks over all key records also meets the secrets, and must tell them apart with
+//! `StoredName`.
 
 const SECRET_MARK: char = '/';
 

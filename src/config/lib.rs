@@ -7,6 +7,18 @@
 //! This crate opens no connections. Parsing opens no other files, except to check that the token
 //! file of `keystore.vault.kubernetes` is readable. The root keys of a cluster are read later,
 //! through [`KeySource::read`], when the node starts.
+//!
+//! To add a setting:
+//!
+//! 1. Read it in the module of its section, or else in `file.rs`. Read the path of a certificate
+//!    with `Reader::certificate_file`, so that the server watches its expiry.
+//! 2. Validate it in the same module or in `resolve.rs`, and add it to `Config` or to the type of
+//!    its section. `cluster/mod.rs` has further steps for the `cluster` section.
+//! 3. Load it in `node/startup/prepare.rs`. In `node/run.rs`, apply it at a reload, or report that
+//!    it needs a restart. Decide in `node/config_summary.rs` whether members must agree on it.
+//! 4. Give it a row in `docs/reference/configuration.md`, which a test asks for. Support bundles
+//!    show a text only if `listing.rs` names its setting. If some configurations ignore the
+//!    setting, warn in `ineffective.rs`.
 
 pub mod audit;
 mod aws_kms;

@@ -1,5 +1,7 @@
 //! Types that hold either an encryption key or a signing key, for code that stores or describes
 //! both kinds. To encrypt or sign, code has to match on the variant.
+//!
+//! A key thus has one purpose. No API returns the private key of a signing key.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;

@@ -2,6 +2,9 @@
 //!
 //! [`EnvironmentFile`] generates such a file. [`with_optional_key`] and [`with_server`] edit an
 //! existing one, which its user may have changed.
+//!
+//! To add a variable, extend `EnvironmentFile::variables`. `grant/variable_files.rs` writes all
+//! three files of `kes access grant` from that list.
 
 use std::path::{Path, PathBuf};
 

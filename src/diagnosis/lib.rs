@@ -2,7 +2,8 @@
 //!
 //! To add a finding, add its facts to [`NodeReport`](keswick_wire::diagnosis::NodeReport), fill
 //! them in `api::diagnosis::own_report`, and add a rule to `node` (about one server) or to
-//! `cluster` (about several).
+//! `cluster` (about several). The facts of a cluster node come from `cluster/admin/facts.rs`. List
+//! the finding's code in `docs/repair/diagnosis.md`.
 
 mod clients;
 mod clocks;

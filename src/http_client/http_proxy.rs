@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use keswick_resolver::Security;
 use reqwest::{Proxy, Url};
 
+/// The proxy settings of the environment, which a process reads once.
 static ENVIRONMENT: LazyLock<ProxySettings> =
     LazyLock::new(|| ProxySettings::read(|name| std::env::var(name).ok()));
 

@@ -1,6 +1,11 @@
 //! Operations that use a key: encrypt, decrypt, rewrap, generate and HMAC.
 //!
 //! Each operation implements [`UseRequest`]. [`crate::key_use`] finds the key for it.
+//!
+//! To add such an operation, define its request in `operation.rs`, which also describes the path,
+//! the route and the client method. Implement `UseRequest` here, forward the request to a central
+//! server in `keystore/kes/call.rs`, and write its handler in `api/handlers/key.rs`. Its command
+//! belongs in `cli/key/args.rs` and `cli/key/encryption.rs`.
 
 use keswick_crypto::cipher::{RANDOM_BYTES, is_too_short};
 use keswick_crypto::random;

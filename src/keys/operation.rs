@@ -1,4 +1,12 @@
 //! The key operations with their request and result types.
+//!
+//! Each new operation also needs:
+//!
+//! * a path in `wire/routes.rs`, a route in `api/route/table.rs`, and a call of its handler in
+//!   `api/kes.rs`;
+//! * an entry in `EXPLICIT_ONLY_OPERATIONS` in `access/authz/policy.rs`, so that existing wildcard
+//!   rules don't grant it;
+//! * a method in `client/keys.rs`, and entries in the lists of operations in `client/transport.rs`.
 
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_base::secret::SecretBytes;

@@ -5,6 +5,17 @@
 //! requests or log entries.
 //!
 //! A *value* is the encoded key material of one key version.
+//!
+//! To add an operation that changes a key:
+//!
+//! 1. Add a variant to `Change`. The compiler then lists the keystores, the metric label and the
+//!    audit message. If the cluster must store something new, see
+//!    `state_machine/keys/whole_key.rs`.
+//! 2. Define its request in `keys/operation.rs`, and implement `ChangeRequest` in
+//!    `keys/changes.rs`.
+//! 3. Give it a path, a route and a client method, as `keys/operation.rs` describes. Its handler
+//!    belongs in `api/handlers/lifecycle.rs`, and its bodies in `wire/key.rs`.
+//! 4. Add its command to `cli/key/args.rs`, with a file like `cli/key/rotate.rs`.
 
 use futures_util::TryFutureExt as _;
 use keswick_base::name::{KeyName, OwnedKeyName};

@@ -8,6 +8,9 @@
 //! only B sees this, and that B later leaves too. The remaining nodes know B, but not A. A search
 //! of the time in which A was a member still reports a gap, because the log of B is missing as
 //! well.
+//!
+//! A search also reports a gap if the file was damaged, and adds a note for the time before the
+//! file was created.
 
 use std::collections::BTreeMap;
 use std::io;

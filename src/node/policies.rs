@@ -1,5 +1,9 @@
 //! Applies policies: those from the configuration, and those replicated in the cluster. Replicated
 //! policies can change through a proposal, a Raft snapshot or a restore.
+//!
+//! A background task sends the authorization actor only what has changed, or everything if the
+//! difference is unknown. The cost of a change thus depends on its size, and not on the number of
+//! policies.
 
 use actix::Addr;
 use keswick_access::authz::actor::AuthzActor;

@@ -1,4 +1,8 @@
 //! A running node: reloads its configuration and shuts down.
+//!
+//! A reload reads all files, opens the keystore and, on a standalone server, creates the predefined
+//! keys before it sends the first message to an actor. `Node` is no actor itself, because no other
+//! task reads its state.
 
 mod start;
 

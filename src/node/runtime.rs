@@ -1,7 +1,26 @@
 //! Sets up the threads: a multi-thread runtime for background work, and the actors on the main
 //! thread.
 //!
-//! The HTTP workers start their own threads.
+//! A server has these threads, most of which other modules start:
+//!
+//! * The main thread runs the actors.
+//! * Two `kes-core` threads run keystore calls and probes, and a cluster's consensus and transport.
+//! * Each processor has one HTTP worker, within the limits of `base::tasks::thread_counts`. A
+//!   connection stays on one worker. At an edge server, the workers also forward the uses of keys.
+//! * Two `console-…` threads write standard output and standard error.
+//! * In a cluster, `disk` writes and syncs the log, and `state` writes the applied state.
+//!   `background` threads run the storage's jobs of low priority.
+//! * With an audit log, `audit-writer` writes it, `audit-syslog` sends copies, and `audit-archive`
+//!   compresses older files. The writer blocks on the disk, so it is no actor, but it has an
+//!   `ActorExitGuard` too. Up to two `audit-search` threads search the log at low priority.
+//! * `signing` threads, half as many as workers, sign and verify, and `rsa-generation` generates
+//!   RSA keys. They start at their first use, and have a low priority.
+//! * One `snapshots` thread runs while a node reads or writes its scheduled snapshots, and up to
+//!   two more while a backup job fetches them.
+//! * One `lookup` thread runs for each host name that is being looked up, and one `folder-check`
+//!   thread for each folder that is being checked.
+//! * Bounded blocking pools run file operations, and process large request bodies, listings,
+//!   metrics and reports.
 
 use std::future::Future;
 

@@ -11,6 +11,8 @@
 //! `stale_reads` if a disaster recovery has excluded the member.
 //!
 //! The leader also records each member's [site](keswick_state_machine::Sites).
+//!
+//! The time since a removal is counted in memory, and starts again after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

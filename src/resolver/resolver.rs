@@ -22,6 +22,7 @@ const PREFETCH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a slow or failed lookup is reported if the name is not looked up again.
 const WARNING_LIFETIME: Duration = Duration::from_secs(60);
 
+/// The resolver of this process. All connections share its last known addresses.
 static SYSTEM: LazyLock<Resolver> = LazyLock::new(|| {
     #[expect(
         clippy::disallowed_methods,

@@ -1,5 +1,8 @@
 //! Named admins. An admin is not a policy assignment, so the right to assign policies is not enough
 //! to create one. Snapshot files omit admins, so that a restore doesn't bring back a revoked one.
+//!
+//! Only the configured admin adds named admins, and no node accepts one from a peer without a root
+//! key. Requests treat a named admin like a policy of the cluster that allows everything.
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_name;

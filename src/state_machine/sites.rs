@@ -3,6 +3,8 @@
 //! After a [takeover](Sites), the remaining members may lack the newest keys, so the operator
 //! [merges](crate::MergedKey) the keys of the lost site into the cluster, and ends the takeover.
 //! Until then, operations that could conflict with those keys are rejected.
+//!
+//! A takeover also excludes each member whose site is not recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,11 @@
 //!
 //! The *key server* is the server from which MinIO gets its keys, which should be this cluster.
 //! Instead of one, MinIO may have a single *static key* in its environment.
+//!
+//! To add a finding, write its request in `inspection`, send it from `settings.rs` or `scan.rs`,
+//! and keep the result in the `StoreReport` of `report.rs`. Then add a rule to one of the three
+//! files above. A rule returns an `Outcome` for a `Part` of `checklist.rs`. List the finding's code
+//! in `docs/repair/stores.md`.
 
 use keswick_diagnosis::Severity::Critical;
 use keswick_diagnosis::{Finding, Severity};

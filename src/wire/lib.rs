@@ -5,6 +5,8 @@
 //!
 //! Each module has the bodies of one group of routes, such as [`key::KeyDescription`]. Start with
 //! [`request`] and [`response`], which have the bodies for encryption and decryption.
+//!
+//! A fact on which a client decides is a field of a response here.
 
 pub mod audit_search;
 pub mod aws_kms;

@@ -8,6 +8,11 @@
 //! * A *small* body (up to [`SMALL_BODY_BYTES_MAX`]) reserves memory chunk by chunk.
 //! * A *large* body reserves memory for its whole declared length at once, and may wait for that
 //!   memory. Without a declared length, it is treated like a small one.
+//!
+//! Every body is read before the response is sent, on every route and for every outcome. Only an
+//! authorized request has its body kept. The exceptions are a body that decides the permission
+//! (`aws::receive`, `transit::verify_route`), and the few bytes that identify a starting MinIO
+//! (`request::object_store_start`).
 
 use std::future::Future;
 use std::pin::pin;

@@ -2,6 +2,8 @@
 //!
 //! Everything that differs between systems is in [`system`], which has the same public items on
 //! each. `unix` has what Linux and macOS share, and describes the purpose of those items.
+//!
+//! A new call belongs in `windows`, and in either `unix` or both `linux.rs` and `macos.rs`.
 
 pub mod atomic_file;
 pub mod cache;

@@ -2,6 +2,17 @@
 //!
 //! [`self::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each
 //! command checks its own positional arguments, because it has its own message for a missing one.
+//!
+//! To add a command:
+//!
+//! 1. Give it a folder in `cli`, with its flags in `args.rs`. `cli/args` has the shared flags, and
+//!    `habit_tests.rs` checks that all commands spell theirs alike.
+//! 2. Add it to `Command` here, and run it from `run_client` in `lib.rs`. A subcommand only needs
+//!    the `args.rs` and `mod.rs` of its parent's folder. `headings.rs` groups the help texts.
+//! 3. Send its requests with `keswick_client`, and read many names with
+//!    `keswick_deployment::concurrent_reads`. Confirm a change with `report_change` in
+//!    `terminal/output.rs`.
+//! 4. Generate the reference with `scripts/references.sh`.
 
 mod guesses;
 #[cfg(test)]

@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 /// Escape sequence that erases the current line of a terminal, and returns to its start.
 const ERASE_LINE: &str = "\r\x1b[2K";
 
+/// State of the progress line. It is global, because all output of the process shares the terminal.
 static SCREEN: Mutex<Screen> = Mutex::new(Screen {
     activities: 0,
     shown_depth: None,

@@ -4,6 +4,20 @@
 //! Before reporting a key as missing, the node runs a
 //! [read barrier](keswick_raft::Reads::read_barrier) to confirm that the keys didn't move during
 //! the lookup.
+//!
+//! A creation passes these implementations of `KeyStore`:
+//!
+//! ```text
+//! MigratableKeyStore ──── the keys are in the cluster ───────────────────────┐
+//!    │ they are external, or migrate                                         │
+//! CoordinatedKeyStore     claims the name, so that it has one writer         │
+//!    │                                                                       ▼
+//! KeyStoreSelector ────── during a migration, also ──────────────────▶ RaftKeyStore
+//!    │
+//! SharedKeyStore          has proven that all nodes use the same keystore
+//!    ▼
+//! the external keystore
+//! ```
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,20 @@
 //! The `cluster` section: the name, addresses, data directory, root keys and timing of this node.
+//!
+//! To add a setting, read it in `file.rs`, validate it in `resolve.rs`, and add it to
+//! `ClusterConfig`. The compiler then leads to `node/cluster/prepared.rs` and
+//! `node/config_summary.rs`. Add the setting to `Settings` in `raft/settings.rs`, so that a reload
+//! warns that it needs a restart. `config/lib.rs` has the steps for all settings. Two kinds need
+//! more:
+//!
+//! * If other members act on the value, as on `cluster.keep_deleted`, add an `optional` field to
+//!   `DescribeResponse` in `proto/kes/cluster/v1/control.proto`, and generate its code
+//!   (`docs/design/testing.md`). Add the value to `MemberSettings` in `raft/settings.rs`, and the
+//!   compiler lists its sender and its receiver. The previous release doesn't report it. Only a
+//!   value that must outlast the member needs `MemberRecord` in `state_machine/members.rs`, with a
+//!   new feature level.
+//! * If the setting limits the cluster's keys, check it before the proposal, as
+//!   `cluster/keys/memory.rs` does. `state_machine` must never read the configuration, or the
+//!   members' states would differ. Fixed limits are in `base/limits.rs`.
 
 mod address;
 mod file;

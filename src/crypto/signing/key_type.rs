@@ -1,4 +1,8 @@
 //! The types of signing keys, and their names in each API.
+//!
+//! To add a type, extend `SigningKeyType`. The compiler then lists the rest of this folder. Older
+//! releases can't use the type, so `state_machine/record/key.rs` must require a new feature level
+//! for it.
 
 use crate::hash::HashAlgorithm;
 

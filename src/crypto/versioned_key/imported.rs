@@ -4,6 +4,8 @@
 //! rotations append versions in our own format. A merge can make an added key
 //! (`keswick_state_machine::RemovedStage::Added`) the HMAC source, which computes all HMACs instead
 //! of this key.
+//!
+//! An imported version never encrypts.
 
 use keswick_base::secret::SecretBytes;
 

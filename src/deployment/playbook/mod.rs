@@ -2,6 +2,9 @@
 //!
 //! A playbook reports the files of all hosts, and gets a [`plan`]. It then copies files and starts
 //! services, one host at a time, and [`steps`] checks each result.
+//!
+//! A new decision belongs in `plan.rs` or in the file of its topic, with a row in the table tests.
+//! A step that waits for the nodes belongs in `steps.rs`.
 
 mod connections;
 mod host;

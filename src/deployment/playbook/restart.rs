@@ -5,6 +5,8 @@
 //!
 //! A restart loses the [key shares](keswick_crypto::at_rest::KeyShare) that their holders have
 //! entered, so a node that holds any doesn't count as serving nothing.
+//!
+//! A node counts as serving unless its service is stopped, or its own report says otherwise.
 
 use keswick_base::absence::AbsenceCause;
 use keswick_base::phase::Phase;

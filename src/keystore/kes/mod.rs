@@ -7,6 +7,10 @@
 //!
 //! Only the API's exact "key does not exist" response counts as *not found*. An unknown path also
 //! yields 404, but says nothing about the key.
+//!
+//! A slow read also goes to the next server (`http_client::hedge`), but a change never does.
+//! `server_checks` keeps the state of each server, from which `denial` decides whether a sidecar
+//! passes a denial on.
 
 mod aliases;
 mod call;

@@ -3,6 +3,9 @@
 //! accepts key shares, reports its status, and responds to all other requests with 503.
 //!
 //! A cluster node is [sealed](keswick_base::phase::Phase::Sealed) while it waits.
+//!
+//! The real server takes over the same socket when the start is complete. The cluster port of a
+//! sealed node only gives members the key shares that were entered (`raft::transport::key_shares`).
 
 use std::net::TcpListener;
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+/// Path of the file with which a test triggers the panic.
 static TRIGGER: OnceLock<PathBuf> = OnceLock::new();
 
 /// Makes the election task panic as soon as the file `trigger` exists.

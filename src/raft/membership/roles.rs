@@ -6,6 +6,8 @@
 //! for a removal. The leader therefore announces a demotion beforehand, by writing it to the
 //! replicated state. If the change is interrupted, the announcement tells the next leader that the
 //! former voter stays as a learner.
+//!
+//! Without an announcement, the former voter is removed. A leader never demotes itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

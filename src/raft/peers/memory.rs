@@ -1,5 +1,8 @@
 //! Compares the memory that the replicated state needs with the limits that the members report.
 //! Consensus never depends on the result.
+//!
+//! A member that has reported no limit since this node's start doesn't limit the growth of the
+//! state.
 
 use std::collections::BTreeMap;
 

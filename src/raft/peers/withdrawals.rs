@@ -9,6 +9,10 @@
 //! The replicated state doesn't reliably say when a change was made. This node therefore notes at
 //! regular *checkpoints* which changes it has applied. A change that a checkpoint includes is at
 //! least as old as that checkpoint.
+//!
+//! The checkpoints are kept in memory, so after a restart no time counts as passed. A member whose
+//! `cluster.stale_reads` is unknown counts as serving for ever, which prevents a purge until it has
+//! applied the change.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //!
 //! The leader notifies a removed node once. That call can be lost, so a node without contact to a
 //! quorum also polls the members. Each case is a [kind of departure](keswick_storage::Departure).
+//!
+//! An excluded node that has never reached the recovered cluster can't know of its exclusion.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

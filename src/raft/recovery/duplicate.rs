@@ -12,6 +12,10 @@
 //! - The node has removed this cluster's members in the ordinary way, and has a quorum of its own.
 //!   Only this cluster then stops creating keys. The other cluster ignores the probe, because any
 //!   former member could otherwise stop a cluster.
+//!
+//! The addresses come from the member records and from `cluster.members`, so an excluded node
+//! without a record is probed only if it is configured. The results are kept in memory. After a
+//! start, proposals and read barriers therefore wait for the first probe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,6 +6,10 @@
 //! The record is stored under the name and the ID of its key ([`removed_id`]), even while the key
 //! is current. It thus stays with the key when the key is removed and restored. Attributes are not
 //! secret, and are stored unencrypted like key names.
+//!
+//! To add an attribute, extend `KeyAttributes` and `KeyEdit`, with a new feature level in
+//! `level.rs`. The crate `keswick_keys` changes it in `attributes.rs` and shows it in
+//! `description.rs`. Its flags are handled in `cli/key/attributes.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

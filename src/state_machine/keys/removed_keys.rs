@@ -43,7 +43,7 @@ const KEY_DIGITS: usize = 32;
 
 /// The stored record of a removed key. When a client deletes a key, the key is *removed*: it is
 /// kept with all its versions, and can be restored until its retention period ends. Then it is
-/// *purged*, which deletes it permanently.
+/// *purged*, which deletes it permanently. The API and the settings call a removed key "deleted".
 ///
 /// In the meantime, a client may create a new key with the same name. A name thus has at most one
 /// *current key*, which clients get under that name, and any number of removed keys.

@@ -4,6 +4,8 @@
 //! A missing record proves that a key is unused only for the time in which the cluster saw all of
 //! its uses. Each key therefore has one more record, which says when that time began. It is stored
 //! like a use of the pseudo version [`RECORDING_START`].
+//!
+//! A key without that record is never listed as unused.
 
 use std::ops::Bound;
 

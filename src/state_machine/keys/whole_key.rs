@@ -4,6 +4,15 @@
 //! compile until all of that code handles it. `scripts/tidy` checks this.
 //!
 //! A KV secret is stored like a key.
+//!
+//! To add a state of a key:
+//!
+//! 1. Add an `Op` to `command.rs`, `op_properties.rs` and `apply.rs`, with a new feature level in
+//!    `level.rs`.
+//! 2. Add its record to `state.rs` and `state/record_types.rs`.
+//! 3. Add a field here. The compiler then lists snapshots, restores, merges, migrations and reads.
+//! 4. Show the state to clients in `keystore/versions.rs` and `keys/description.rs`, which are in
+//!    the crates of those names.
 
 use std::collections::BTreeSet;
 

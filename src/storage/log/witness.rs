@@ -18,6 +18,8 @@
 //! ‖ SHA-256 of both ‖ zeros up to 256 bytes
 //! second half: the same with the committed `LogId`, or zeros
 //! ```
+//!
+//! The file has nothing to do with a witness member, which Keswick doesn't have.
 
 use std::fs::{File, OpenOptions};
 use std::io;

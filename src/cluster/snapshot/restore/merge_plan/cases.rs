@@ -1,4 +1,7 @@
 //! Names the situation of each [`Entry`] of the snapshot. Nothing here changes a plan.
+//!
+//! To add a rule of the merge, add a case here. The compiler then lists its actions in `keys.rs`
+//! and `secrets.rs`.
 
 use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_state_machine::{ADDED_KEYS_MAX, RequestId};
