@@ -1,4 +1,7 @@
 //! Deletes the superseded copies that are no longer recent.
+//!
+//! `docs/operate/backup.md` and the help in `cli/backup/args.rs` describe this rule. The nodes' own
+//! retention is in `cluster/snapshot/schedule/retention.rs`.
 
 use std::fs;
 use std::path::Path;

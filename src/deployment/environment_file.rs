@@ -5,6 +5,10 @@
 //!
 //! To add a variable, extend `EnvironmentFile::variables`. `grant/variable_files.rs` writes all
 //! three files of `kes access grant` from that list.
+//!
+//! The values come from `grant/credentials.rs`, and from `init/mod.rs` for `admin.env`. Also add a
+//! new name to `generated_names` in `grant/variable_files.rs`, or a later grant takes its line for
+//! one that the user has written.
 
 use std::path::{Path, PathBuf};
 

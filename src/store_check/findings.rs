@@ -11,6 +11,9 @@
 //! and keep the result in the `StoreReport` of `report.rs`. Then add a rule to one of the three
 //! files above. A rule returns an `Outcome` for a `Part` of `checklist.rs`. List the finding's code
 //! in `docs/repair/stores.md`.
+//!
+//! A new request also needs its permission in `docs/repair/stores.md`. The tests with a real MinIO
+//! are the files `inspection*.py` in `cluster-tests/rigs/object-store`.
 
 use keswick_diagnosis::Severity::Critical;
 use keswick_diagnosis::{Finding, Severity};

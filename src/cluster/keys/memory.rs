@@ -2,6 +2,9 @@
 //!
 //! The node that receives a request decides before it proposes the change. Changes that free
 //! memory, or that bring back data, never come here.
+//!
+//! `keystore.rs`, `import.rs` and `migration/migratable_keystore.rs` check new keys here.
+//! `docs/reference/limits.md` lists the limits.
 
 use keswick_base::memory::needed_bytes;
 use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};

@@ -10,6 +10,11 @@
 //!   join secret of the cluster.
 //! * A call only reaches the node that it is meant for.
 //! * No message from a peer makes this node panic.
+//!
+//! To add a call between nodes, first check whether `Describe` or `Report` has the fact. Otherwise
+//! add the call to `proto/kes/cluster/v1/control.proto`, and generate its code
+//! (`docs/design/testing.md`). Serve it in `server/control_calls.rs`, `server/service.rs` and
+//! `transport/tests/harness.rs`, and send it from `dial/peers.rs`. The previous release lacks it.
 
 mod accept;
 pub(crate) mod caller;
