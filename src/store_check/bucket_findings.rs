@@ -10,7 +10,7 @@ use keswick_diagnosis::Severity::{Critical, Warning};
 
 use crate::checklist::{Outcome, advice};
 use crate::counts::{BucketScan, ObjectGroup};
-use crate::inspection::{BucketRule, Gap, KmsStatus, ObjectState, Obstacle};
+use crate::inspection::{BucketRule, KmsStatus, ObjectState, Obstacle, SkippedCheck};
 use crate::keys::STATIC_KEY_ADVICE;
 use crate::options::RuleKind;
 use crate::report::{Coverage, RuleAddition, StoreReport};
@@ -142,7 +142,7 @@ fn check_listing(report: &StoreReport, bucket: &BucketScan) -> Outcome {
         None if !bucket.has_ended => Outcome::blocked(),
         // A mistyped prefix must not pass.
         None if bucket.object_count() == 0 && !report.scope.prefix.is_empty() => {
-            let gap = Gap::new(Obstacle::NotFound, "none was found with this prefix");
+            let gap = SkippedCheck::new(Obstacle::NotFound, "none was found with this prefix");
             Outcome::not_checked("any object", &gap)
         }
         None => Outcome::passed(),

@@ -11,7 +11,7 @@ use keswick_http_client::Roots;
 use crate::counts::{BucketScan, ObjectGroup};
 use crate::error::{CheckError, store_flag_error};
 use crate::former_keys::FormerKeys;
-use crate::inspection::{Gap, InspectedStore, KmsStatus, ObjectState, Obstacle};
+use crate::inspection::{InspectedStore, KmsStatus, ObjectState, Obstacle, SkippedCheck};
 use crate::journal::{Journal, ScanHeader};
 use crate::keys::ClusterKey;
 use crate::options::Options;
@@ -200,13 +200,13 @@ async fn follow_up_on_problems(
     keys::add_refused_versions(client, cluster_keys).await;
 }
 
-/// Turns `settings.kms` into a `Gap` if it says that the store is another product, but later
-/// responses have shown that it is MinIO. The request for the status has then missed MinIO's API,
-/// for example because a proxy has sent it to the web console.
+/// Turns `settings.kms` into a `SkippedCheck` if it says that the store is another product, but
+/// later responses have shown that it is MinIO. The request for the status has then missed MinIO's
+/// API, for example because a proxy has sent it to the web console.
 fn correct_mistaken_product(settings: &mut StoreSettings, store: &InspectedStore) {
     if settings.kms == Ok(KmsStatus::OtherStore) && store.is_known_as_minio() {
         let cause = "the store is MinIO, but the request has not reached its routes below /minio/";
-        settings.kms = Err(Gap::new(Obstacle::Console, cause));
+        settings.kms = Err(SkippedCheck::new(Obstacle::Console, cause));
     }
 }
 

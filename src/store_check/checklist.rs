@@ -1,13 +1,13 @@
 //! Lists the parts of `kes diagnose --store`, each with its result. The command succeeds only if
 //! every part has passed or is not applicable, whatever the severity of the findings is.
 //!
-//! A [`Gap`] is the reason why something could not be checked, and its [`Obstacle`] is the kind of
-//! that reason.
+//! A [`SkippedCheck`] is the reason why something could not be checked, and its [`Obstacle`] is the
+//! kind of that reason.
 
 use keswick_diagnosis::{Diagnosis, Finding, Severity};
 use serde::Serialize;
 
-use crate::inspection::{Gap, Obstacle};
+use crate::inspection::{Obstacle, SkippedCheck};
 
 /// One part of the check.
 #[derive(Clone, Copy, Serialize)]
@@ -77,7 +77,7 @@ impl Outcome {
     }
 
     /// Reports that `what` was not checked, with the advice for the cause in `gap`.
-    pub(crate) fn not_checked(what: &str, gap: &Gap) -> Self {
+    pub(crate) fn not_checked(what: &str, gap: &SkippedCheck) -> Self {
         Self::not_checked_because(what, &gap.cause, advice(gap.obstacle))
     }
 

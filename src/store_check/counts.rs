@@ -7,7 +7,7 @@ use keswick_base::clock::Timestamp;
 use keswick_diagnosis::AffectedObject;
 use serde::{Deserialize, Serialize};
 
-use crate::inspection::{Gap, ObjectReading, ObjectState, PageMarker};
+use crate::inspection::{ObjectReading, ObjectState, PageMarker, SkippedCheck};
 
 /// Number of objects that are named for each problem.
 const EXAMPLES_MAX: usize = 3;
@@ -51,7 +51,7 @@ pub(crate) struct BucketScan {
     /// Position in the listing from which a resumed scan continues.
     pub(crate) start: Option<PageMarker>,
     /// Why the work on this bucket has ended early, if it has.
-    pub(crate) gap: Option<Gap>,
+    pub(crate) gap: Option<SkippedCheck>,
     /// Whether the work on this bucket has ended.
     pub(crate) has_ended: bool,
 }
@@ -127,7 +127,9 @@ impl BucketScan {
                 key: None,
                 cause: others(),
             },
-            ObjectState::NotChecked(gap) => ObjectState::NotChecked(Gap::new(gap.obstacle, OTHERS)),
+            ObjectState::NotChecked(gap) => {
+                ObjectState::NotChecked(SkippedCheck::new(gap.obstacle, OTHERS))
+            }
             ObjectState::CustomerKey | ObjectState::Empty | ObjectState::Plain => state.clone(),
         };
         self.groups.entry(state).or_default()

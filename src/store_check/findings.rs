@@ -19,7 +19,7 @@ use keswick_diagnosis::Severity::Critical;
 use keswick_diagnosis::{Finding, Severity};
 
 use crate::checklist::{Checklist, Outcome, Part, advice};
-use crate::inspection::{Gap, KeyServer, KmsStatus, LOG_ENTRIES_MAX, TIERS_FAILURE};
+use crate::inspection::{KeyServer, KmsStatus, LOG_ENTRIES_MAX, SkippedCheck, TIERS_FAILURE};
 use crate::keys::{MERGE_ADVICE, RESTART_ADVICE, STATIC_KEY_ADVICE};
 use crate::log::Logs;
 use crate::report::StoreReport;
@@ -45,7 +45,7 @@ pub(crate) fn checklist(report: &StoreReport) -> Checklist {
 }
 
 /// Returns the results for a store that doesn't respond.
-pub(crate) fn unreachable(gap: &Gap) -> Checklist {
+pub(crate) fn unreachable(gap: &SkippedCheck) -> Checklist {
     Checklist::new(|part| match part {
         Part::Connection => Outcome::failed(Finding::new(
             Critical,

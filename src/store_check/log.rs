@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-use crate::inspection::{Gap, InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle};
+use crate::inspection::{InspectedStore, LOG_ENTRIES_MAX, LogView, Obstacle, SkippedCheck};
 
 /// Number of logs that are read at a time. Concurrent reads add only one duplicate together.
 const PARALLEL_LOGS: usize = 32;
@@ -36,11 +36,11 @@ pub(crate) struct Logs {
     /// The message with which a server has logged a start without its settings, users or tiers.
     pub(crate) start_failure: Option<String>,
     /// Why the log is unreadable at the store's address, or why the servers are unknown.
-    pub(crate) gap: Option<Gap>,
+    pub(crate) gap: Option<SkippedCheck>,
     /// URLs of the servers that have logged too much to show their start.
     pub(crate) full_servers: Vec<String>,
     /// URLs of the servers that have not sent their log, each with the reason.
-    pub(crate) unread_servers: Vec<(String, Gap)>,
+    pub(crate) unread_servers: Vec<(String, SkippedCheck)>,
 }
 
 /// The complete result of an earlier run.
@@ -104,7 +104,7 @@ fn cache_file(url: &str, servers: &[String]) -> Option<PathBuf> {
 }
 
 /// Reads the log at the store's address, and that of each of the `servers` of a distributed store.
-async fn read_all(store: &InspectedStore, servers: Result<Vec<String>, Gap>) -> Logs {
+async fn read_all(store: &InspectedStore, servers: Result<Vec<String>, SkippedCheck>) -> Logs {
     let is_single = matches!(servers.as_deref(), Ok([only]) if only == store.url());
     // The log of a single server is the one at the store's address, so don't read it twice. If the
     // servers are unknown, only that address is left to read.
@@ -142,11 +142,11 @@ async fn read_all(store: &InspectedStore, servers: Result<Vec<String>, Gap>) -> 
     logs
 }
 
-async fn read_server(store: &InspectedStore, url: &str) -> Result<LogView, Gap> {
+async fn read_server(store: &InspectedStore, url: &str) -> Result<LogView, SkippedCheck> {
     let server = store.at_server(url)?;
     timeout(SERVER_TIMEOUT, server.log())
         .await
-        .map_err(|_| Gap::new(Obstacle::Unreachable, "timed out"))?
+        .map_err(|_| SkippedCheck::new(Obstacle::Unreachable, "timed out"))?
 }
 
 /// Returns the servers whose log is full: those that have sent at least [`LOG_ENTRIES_MAX`] entries

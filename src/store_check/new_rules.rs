@@ -3,7 +3,7 @@
 use keswick_base::name::KeyName;
 
 use crate::findings;
-use crate::inspection::{BucketRule, Gap, InspectedStore, Obstacle};
+use crate::inspection::{BucketRule, InspectedStore, Obstacle, SkippedCheck};
 use crate::options::RuleKind;
 use crate::report::{RuleAddition, StoreReport};
 
@@ -54,14 +54,14 @@ async fn set_if_missing(
     store: &InspectedStore,
     bucket: &str,
     key: Option<KeyName<'_>>,
-) -> Result<BucketRule, Gap> {
+) -> Result<BucketRule, SkippedCheck> {
     // S3 has no conditional request for this, so read the rule again directly before the change.
     if store.rule(bucket).await? == BucketRule::None {
         store.set_rule(bucket, key).await?;
     }
 
     match store.rule(bucket).await? {
-        BucketRule::None => Err(Gap::new(
+        BucketRule::None => Err(SkippedCheck::new(
             Obstacle::Unexpected,
             "the store has not kept the rule",
         )),

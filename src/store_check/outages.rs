@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 use keswick_deployment::unchecked::Notice;
 use tokio::time::{Instant, sleep};
 
-use crate::inspection::{Gap, InspectedStore, ObjectState, ObjectVersion, Obstacle};
+use crate::inspection::{InspectedStore, ObjectState, ObjectVersion, Obstacle, SkippedCheck};
 use crate::options::Options;
 use crate::settings::{StoreSettings, is_offline};
 
@@ -104,7 +104,11 @@ impl<'a> Outages<'a> {
     ///
     /// `rejection` is set if one of the failed requests was turned away (see [`is_rejection`]). In
     /// that case, the first probe is delayed, to give the store time to recover.
-    pub(crate) async fn wait(&self, bucket: &str, rejection: Option<&Gap>) -> Result<bool, Gap> {
+    pub(crate) async fn wait(
+        &self,
+        bucket: &str,
+        rejection: Option<&SkippedCheck>,
+    ) -> Result<bool, SkippedCheck> {
         if let Some(gap) = rejection {
             self.timer.pause(gap).await?;
         }
@@ -119,26 +123,26 @@ impl<'a> Outages<'a> {
         Ok(was_outage)
     }
 
-    async fn probe_servers(&self, bucket: &str) -> Result<(), Gap> {
+    async fn probe_servers(&self, bucket: &str) -> Result<(), SkippedCheck> {
         // Send the first probe alone, because an open circuit breaker lets only one request pass.
         self.probe(bucket).await?;
         try_join_all((0..PARALLEL_PROBES).map(|_| self.probe(bucket))).await?;
         Ok(())
     }
 
-    async fn probe(&self, bucket: &str) -> Result<(), Gap> {
+    async fn probe(&self, bucket: &str) -> Result<(), SkippedCheck> {
         self.probe_objects(bucket).await?;
 
         match &self.key_probe {
             KeyProbe::Key(name) => match self.store.key_problem(name).await? {
-                Some(problem) => Err(Gap::new(Obstacle::KeyServer, problem)),
+                Some(problem) => Err(SkippedCheck::new(Obstacle::KeyServer, problem)),
                 None => Ok(()),
             },
             KeyProbe::Status => {
                 let status = self.store.kms_status().await?;
                 if is_offline(&Ok(status)) {
                     let cause = "MinIO cannot reach its key server";
-                    return Err(Gap::new(Obstacle::KeyServer, cause));
+                    return Err(SkippedCheck::new(Obstacle::KeyServer, cause));
                 }
                 Ok(())
             }
@@ -148,7 +152,7 @@ impl<'a> Outages<'a> {
     }
 
     /// Reads an object that was readable before. Without one, asks whether `bucket` responds.
-    async fn probe_objects(&self, bucket: &str) -> Result<(), Gap> {
+    async fn probe_objects(&self, bucket: &str) -> Result<(), SkippedCheck> {
         let readable = self.readable.borrow().clone();
         let Some((readable_bucket, version)) = readable else {
             return self.probe_bucket(bucket).await;
@@ -169,13 +173,13 @@ impl<'a> Outages<'a> {
         match reading.state {
             ObjectState::NotChecked(gap) if gap.obstacle != Obstacle::NotFound => Err(gap),
             ObjectState::Unreadable { cause, .. } if lacks_direct_probe => {
-                Err(Gap::new(Obstacle::KeyServer, cause))
+                Err(SkippedCheck::new(Obstacle::KeyServer, cause))
             }
             _ => Ok(()),
         }
     }
 
-    async fn probe_bucket(&self, bucket: &str) -> Result<(), Gap> {
+    async fn probe_bucket(&self, bucket: &str) -> Result<(), SkippedCheck> {
         // Request the bucket's encryption rule. Some stores always fail this request, so report an
         // outage only if a listing fails too.
         match self.store.rule(bucket).await {
@@ -191,7 +195,7 @@ impl<'a> Outages<'a> {
 }
 
 /// Returns whether `gap` means that the request was turned away without an attempt to serve it.
-pub(crate) fn is_rejection(gap: &Gap) -> bool {
+pub(crate) fn is_rejection(gap: &SkippedCheck) -> bool {
     matches!(gap.obstacle, Obstacle::Overload | Obstacle::NotSent)
 }
 
@@ -212,7 +216,7 @@ impl OutageTimer {
 
     /// Sleeps until the next probe is due, and reports the cause `gap` once for each outage. Fails
     /// with `gap` if the sleep would exceed the time limit.
-    async fn pause(&self, gap: &Gap) -> Result<(), Gap> {
+    async fn pause(&self, gap: &SkippedCheck) -> Result<(), SkippedCheck> {
         let since = self.since.get().unwrap_or_else(Instant::now);
         self.since.set(Some(since));
         if since.elapsed() + PROBE_INTERVAL > self.limit {
@@ -240,7 +244,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_outage_is_awaited_up_to_the_limit() {
-        let gap = Gap::new(Obstacle::Unreachable, "down");
+        let gap = SkippedCheck::new(Obstacle::Unreachable, "down");
         for limit in [Duration::ZERO, OUTAGE_MAX] {
             let timer = OutageTimer::new(limit, drop);
             for _outage in 0..2 {

@@ -1,12 +1,12 @@
 //! Everything that `kes diagnose --store` has learned about an object store.
 //!
-//! A [`Gap`] is the reason why something could not be checked.
+//! A [`SkippedCheck`] is the reason why something could not be checked.
 
 use std::collections::BTreeMap;
 
 use crate::counts::BucketScan;
 use crate::former_keys::FormerKeys;
-use crate::inspection::{Gap, ObjectState};
+use crate::inspection::{ObjectState, SkippedCheck};
 use crate::keys::ClusterKey;
 use crate::options::RuleKind;
 use crate::settings::StoreSettings;
@@ -23,7 +23,7 @@ pub(crate) enum Coverage {
     /// The user has stopped the command.
     Interrupted,
     /// The scan has stopped because of this outage.
-    Abandoned(Gap),
+    Abandoned(SkippedCheck),
 }
 
 /// What `--add-rules` has done with a bucket that had no encryption rule.
@@ -34,7 +34,7 @@ pub(crate) enum RuleAddition {
     KeysNotPassed,
     /// The store has not confirmed that the bucket is not replicated.
     MayBeReplicated,
-    Failed(Gap),
+    Failed(SkippedCheck),
 }
 
 /// Everything that is known about a store.
@@ -68,7 +68,7 @@ impl StoreReport {
         let has_temporary_gap = self
             .buckets
             .iter()
-            .any(|bucket| bucket.gap.as_ref().is_some_and(Gap::is_temporary));
+            .any(|bucket| bucket.gap.as_ref().is_some_and(SkippedCheck::is_temporary));
         // Without the list of buckets, this run has not read any object.
         let lacks_buckets = self.settings.bucket_gap.is_some();
         self.coverage != Coverage::All || lacks_buckets || has_temporary_gap

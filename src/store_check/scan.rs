@@ -5,7 +5,7 @@
 //! repeated. A failure is *real* if the probes show no outage and the store has not merely turned
 //! the request away. Only the second real failure of a request is recorded.
 //!
-//! A [`Gap`] ends the work on one bucket, whereas a [`Stop`] ends the whole scan.
+//! A [`SkippedCheck`] ends the work on one bucket, whereas a [`Stop`] ends the whole scan.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashSet, VecDeque};
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::counts::{BucketScan, Problem, is_problem};
 use crate::inspection::{
-    Gap, InspectedStore, ObjectReading, ObjectState, ObjectVersion, Obstacle, PageMarker,
+    InspectedStore, ObjectReading, ObjectState, ObjectVersion, Obstacle, PageMarker, SkippedCheck,
     VersionPage,
 };
 use crate::journal::{Journal, PageRecord};
@@ -55,13 +55,13 @@ const REAL_FAILURES_MAX: u8 = 2;
 /// Why reading has stopped early.
 pub(crate) enum Stop {
     /// The store is unavailable, and the time to wait for it is over.
-    Outage(Gap),
+    Outage(SkippedCheck),
     /// The file of `--out` or of `--resume` can't be written.
     File(FileError),
 }
 
-impl From<Gap> for Stop {
-    fn from(gap: Gap) -> Self {
+impl From<SkippedCheck> for Stop {
+    fn from(gap: SkippedCheck) -> Self {
         Self::Outage(gap)
     }
 }
@@ -84,7 +84,7 @@ enum FailureKind {
 }
 
 impl FailureKind {
-    fn of(was_outage: bool, rejection: Option<&Gap>) -> Self {
+    fn of(was_outage: bool, rejection: Option<&SkippedCheck>) -> Self {
         if was_outage {
             Self::Outage
         } else if rejection.is_some() {
@@ -121,15 +121,15 @@ impl SampleSearch {
 
     /// Explains why the search has ended without a sample. Returns `None` if the bucket simply has
     /// no content.
-    fn gap(&self) -> Option<Gap> {
+    fn gap(&self) -> Option<SkippedCheck> {
         if self.has_skipped_remote_objects {
             let cause = "the sample has found only objects in a remote tier";
-            return Some(Gap::new(Obstacle::Tier, cause));
+            return Some(SkippedCheck::new(Obstacle::Tier, cause));
         }
         if self.next_page.is_some() {
             let count = self.listed_count;
             let cause = format!("the first {count} entries are empty or delete markers");
-            return Some(Gap::new(Obstacle::NoSample, cause));
+            return Some(SkippedCheck::new(Obstacle::NoSample, cause));
         }
         None
     }
@@ -236,7 +236,10 @@ impl<'a> Scanner<'a> {
 
     /// Lists `bucket` until a page has objects with content, and reads a sample of those. Returns
     /// why no sample was read, or `None` if one was read or the bucket has no content at all.
-    async fn read_sample(&self, bucket: &RefCell<BucketScan>) -> Result<Option<Gap>, Stop> {
+    async fn read_sample(
+        &self,
+        bucket: &RefCell<BucketScan>,
+    ) -> Result<Option<SkippedCheck>, Stop> {
         let name = bucket.borrow().name.clone();
         let mut search = SampleSearch::default();
 
@@ -293,7 +296,7 @@ impl<'a> Scanner<'a> {
         &self,
         bucket: &RefCell<BucketScan>,
         mut journal: Option<&mut Journal>,
-    ) -> Result<Option<Gap>, Stop> {
+    ) -> Result<Option<SkippedCheck>, Stop> {
         let name = bucket.borrow().name.clone();
         let start = bucket.borrow().start.clone();
         let mut listing = self.list_throttled(&name, start.as_ref()).await?;
@@ -335,7 +338,7 @@ impl<'a> Scanner<'a> {
         &self,
         bucket: &str,
         start: Option<&PageMarker>,
-    ) -> Result<Result<VersionPage, Gap>, Stop> {
+    ) -> Result<Result<VersionPage, SkippedCheck>, Stop> {
         if !self.throttle.is_active {
             return self.list(bucket, start, PAGE_ENTRIES).await;
         }
@@ -362,7 +365,7 @@ impl<'a> Scanner<'a> {
         bucket: &str,
         start: Option<&PageMarker>,
         count: usize,
-    ) -> Result<Result<VersionPage, Gap>, Stop> {
+    ) -> Result<Result<VersionPage, SkippedCheck>, Stop> {
         let mut real_failures = 0;
         let result = loop {
             let gap = match self.store.versions(bucket, self.prefix, start, count).await {
@@ -563,7 +566,7 @@ fn is_failure(state: &ObjectState) -> bool {
 }
 
 /// Returns why the store has not even tried a read, or `None` if it has.
-fn rejection_in(reading: &ObjectReading) -> Option<&Gap> {
+fn rejection_in(reading: &ObjectReading) -> Option<&SkippedCheck> {
     match &reading.state {
         ObjectState::NotChecked(gap) if is_rejection(gap) => Some(gap),
         _ => None,

@@ -7,7 +7,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_client::Client;
 use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
 
-use crate::inspection::{BucketRule, Gap, InspectedStore, KeyServer, KmsStatus};
+use crate::inspection::{BucketRule, InspectedStore, KeyServer, KmsStatus, SkippedCheck};
 use crate::log::{self, Logs};
 use crate::options::Options;
 use crate::target::Scope;
@@ -18,7 +18,7 @@ pub(crate) enum KeyTest {
     /// MinIO can't use the key, for this reason.
     Unusable(String),
     /// The request for the test has failed.
-    NotChecked(Gap),
+    NotChecked(SkippedCheck),
 }
 
 impl KeyTest {
@@ -34,13 +34,13 @@ impl KeyTest {
 /// The settings of a store.
 pub(crate) struct StoreSettings {
     /// What the store reports about its key server (KMS).
-    pub(crate) kms: Result<KmsStatus, Gap>,
+    pub(crate) kms: Result<KmsStatus, SkippedCheck>,
     /// MinIO's logs, or `None` if the user skips them or no key server is known.
     pub(crate) logs: Option<Logs>,
     /// Why the buckets are unknown, if they are.
-    pub(crate) bucket_gap: Option<Gap>,
+    pub(crate) bucket_gap: Option<SkippedCheck>,
     /// The rule of each bucket, by the name of the bucket.
-    pub(crate) rules: BTreeMap<String, Result<BucketRule, Gap>>,
+    pub(crate) rules: BTreeMap<String, Result<BucketRule, SkippedCheck>>,
     /// Test result for MinIO's default key, and for each key of a rule.
     pub(crate) key_tests: BTreeMap<String, KeyTest>,
     /// Limits how many key tests, buckets and reads with new keys start each second.
@@ -54,7 +54,7 @@ impl StoreSettings {
         store: &InspectedStore,
         client: &Client,
         scope: &Scope,
-        kms: Result<KmsStatus, Gap>,
+        kms: Result<KmsStatus, SkippedCheck>,
         options: &Options<'_>,
     ) -> Self {
         let buckets = match &scope.bucket {
@@ -150,7 +150,7 @@ impl StoreSettings {
 }
 
 /// Returns whether MinIO reports that no address of its key server responds to a status request.
-pub(crate) fn is_offline(kms: &Result<KmsStatus, Gap>) -> bool {
+pub(crate) fn is_offline(kms: &Result<KmsStatus, SkippedCheck>) -> bool {
     match kms {
         Ok(KmsStatus::Configured(KeyServer { endpoints, .. })) => {
             !endpoints.is_empty() && !endpoints.values().any(|is_online| *is_online)

@@ -12,7 +12,7 @@ use keswick_providers::aws::xml::{field, text};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
-use super::{Gap, InspectedStore, StoreError};
+use super::{InspectedStore, SkippedCheck, StoreError};
 
 /// Storage classes whose objects are in the store itself. MinIO names a remote tier instead.
 const LOCAL_CLASSES: [&str; 5] = [
@@ -74,8 +74,8 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if the store doesn't list them.
-    pub(crate) async fn buckets(&self) -> Result<Vec<String>, Gap> {
+    /// [`SkippedCheck`] if the store doesn't list them.
+    pub(crate) async fn buckets(&self) -> Result<Vec<String>, SkippedCheck> {
         let request = Request::new(Method::GET, "/").response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let response = self.send(&Method::GET, request).await?;
         if response.status != 200 {
@@ -84,15 +84,16 @@ impl InspectedStore {
 
         self.recognize_minio(&response.body, &["ListAllMyBucketsResult", "Owner", "ID"]);
         let path = ["ListAllMyBucketsResult", "Buckets", "Bucket", "Name"];
-        texts_at(&response.body, &path).ok_or_else(|| Gap::malformed("is not a listing of buckets"))
+        texts_at(&response.body, &path)
+            .ok_or_else(|| SkippedCheck::malformed("is not a listing of buckets"))
     }
 
     /// Returns the encryption rule of `bucket`.
     ///
     /// # Errors
     ///
-    /// [`Gap`] if the store reports neither a rule nor its absence.
-    pub(crate) async fn rule(&self, bucket: &str) -> Result<BucketRule, Gap> {
+    /// [`SkippedCheck`] if the store reports neither a rule nor its absence.
+    pub(crate) async fn rule(&self, bucket: &str) -> Result<BucketRule, SkippedCheck> {
         let response = self
             .get(format!("{}?encryption=", Request::path_of([bucket])))
             .await?;
@@ -115,7 +116,7 @@ impl InspectedStore {
                 .find(|text| !text.is_empty())
         };
         match (setting("SSEAlgorithm"), setting("KMSMasterKeyID")) {
-            (None, _) => Err(Gap::malformed("is not an encryption rule")),
+            (None, _) => Err(SkippedCheck::malformed("is not an encryption rule")),
             (Some(_), None) => Ok(BucketRule::DefaultKey),
             (Some(_), Some(id)) => Ok(BucketRule::Key(key_name(&id))),
         }
@@ -125,8 +126,12 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if the store doesn't confirm the change.
-    pub(crate) async fn set_rule(&self, bucket: &str, key: Option<KeyName<'_>>) -> Result<(), Gap> {
+    /// [`SkippedCheck`] if the store doesn't confirm the change.
+    pub(crate) async fn set_rule(
+        &self,
+        bucket: &str,
+        key: Option<KeyName<'_>>,
+    ) -> Result<(), SkippedCheck> {
         // A valid key name has no character that XML would have to escape.
         let settings = match key {
             Some(key) => format!(
@@ -163,14 +168,14 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if the store doesn't return the page.
+    /// [`SkippedCheck`] if the store doesn't return the page.
     pub(crate) async fn versions(
         &self,
         bucket: &str,
         prefix: &str,
         start: Option<&PageMarker>,
         count: usize,
-    ) -> Result<VersionPage, Gap> {
+    ) -> Result<VersionPage, SkippedCheck> {
         let mut path = format!(
             "{}?versions=&encoding-type=url&max-keys={count}&prefix={}",
             Request::path_of([bucket]),
@@ -192,7 +197,7 @@ impl InspectedStore {
         let owner = ["ListVersionsResult", "Version", "Owner", "ID"];
         self.recognize_minio(&response.body, &owner);
 
-        let malformed = || Gap::malformed("is not a listing of versions");
+        let malformed = || SkippedCheck::malformed("is not a listing of versions");
         let page = version_page(&response.body).ok_or_else(malformed)?;
 
         // A page that continues where it began would be listed forever.

@@ -5,7 +5,7 @@
 //! doesn't say which server an entry is from. It silently omits every other server that has more
 //! than [`LOG_ENTRIES_MAX`] entries. The caller therefore has to query each server.
 //!
-//! The error type [`Gap`] gives the reason why something could not be checked.
+//! The error type [`SkippedCheck`] gives the reason why something could not be checked.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use keswick_http_client::Request;
 use keswick_providers::aws::s3::header;
 use serde::Deserialize;
 
-use super::{Gap, InspectedStore, StoreError};
+use super::{InspectedStore, SkippedCheck, StoreError};
 
 /// Number of log entries that are requested from a server. MinIO blocks if it has to send more.
 pub(crate) const LOG_ENTRIES_MAX: usize = 1000;
@@ -69,8 +69,8 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if MinIO doesn't list its servers.
-    pub(crate) async fn servers(&self) -> Result<Vec<String>, Gap> {
+    /// [`SkippedCheck`] if MinIO doesn't list its servers.
+    pub(crate) async fn servers(&self) -> Result<Vec<String>, SkippedCheck> {
         // A write quorum of 1 means a single server. This check needs no permission. If it fails,
         // request the list of servers instead.
         let health = self.get("/minio/health/cluster".to_owned()).await;
@@ -86,7 +86,7 @@ impl InspectedStore {
         let running = servers.iter().filter(|server| server.state != "offline");
         let urls: Vec<_> = running.map(|server| self.url_of(server)).collect();
         if urls.is_empty() {
-            return Err(Gap::malformed("names no running server"));
+            return Err(SkippedCheck::malformed("names no running server"));
         }
         Ok(urls)
     }
@@ -99,7 +99,7 @@ impl InspectedStore {
         running.map(|server| server.uptime).min()
     }
 
-    async fn server_list(&self) -> Result<Vec<ServerInfo>, Gap> {
+    async fn server_list(&self) -> Result<Vec<ServerInfo>, SkippedCheck> {
         let request = Request::new(Method::GET, "/minio/admin/v3/info?metrics=false")
             .response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let response = self.send(&Method::GET, request).await?;
@@ -128,8 +128,8 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if the log can't be read to its end.
-    pub(crate) async fn log(&self) -> Result<LogView, Gap> {
+    /// [`SkippedCheck`] if the log can't be read to its end.
+    pub(crate) async fn log(&self) -> Result<LogView, SkippedCheck> {
         let path = format!("/minio/admin/v3/log?limit={LOG_ENTRIES_MAX}&logType=ALL&node=");
         let request = Request::new(Method::GET, path)
             .response_bytes_max(LOG_BYTES_MAX)
@@ -141,7 +141,7 @@ impl InspectedStore {
         }
 
         log_view(&String::from_utf8_lossy(&response.body))
-            .ok_or_else(|| Gap::malformed("is not a complete log"))
+            .ok_or_else(|| SkippedCheck::malformed("is not a complete log"))
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use keswick_providers::aws::s3::encode;
 use serde::Deserialize;
 
-use super::{Gap, InspectedStore, Obstacle, StoreError};
+use super::{InspectedStore, Obstacle, SkippedCheck, StoreError};
 
 /// Key server names that MinIO reports if it only has the static key in `MINIO_KMS_SECRET_KEY`.
 /// The name depends on the release.
@@ -66,12 +66,12 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] in these cases:
+    /// [`SkippedCheck`] in these cases:
     ///
     /// * The store doesn't respond.
     /// * MinIO refuses the request.
     /// * The response doesn't show whether the store is a MinIO, such as the error of a proxy.
-    pub(crate) async fn kms_status(&self) -> Result<KmsStatus, Gap> {
+    pub(crate) async fn kms_status(&self) -> Result<KmsStatus, SkippedCheck> {
         let response = self.get("/minio/kms/v1/status".to_owned()).await?;
         if let (200, Ok(status)) = (response.status, response.json::<StatusResponse>()) {
             let endpoints = status.endpoints.unwrap_or_default().into_iter();
@@ -84,7 +84,7 @@ impl InspectedStore {
             }));
         }
 
-        let gap: Gap = StoreError::refusal(&response, "query the key server");
+        let gap: SkippedCheck = StoreError::refusal(&response, "query the key server");
 
         // MinIO's own routes report errors as JSON.
         let has_minio_error = response.json::<StoreError>().is_ok();
@@ -129,13 +129,13 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if MinIO has not tried the key.
-    pub(crate) async fn key_problem(&self, name: &str) -> Result<Option<String>, Gap> {
+    /// [`SkippedCheck`] if MinIO has not tried the key.
+    pub(crate) async fn key_problem(&self, name: &str) -> Result<Option<String>, SkippedCheck> {
         Ok(self.key_status(name).await?.problem().cloned())
     }
 
     /// Lets MinIO try the key `name`, or its default key if `name` is empty.
-    async fn key_status(&self, name: &str) -> Result<KeyStatusResponse, Gap> {
+    async fn key_status(&self, name: &str) -> Result<KeyStatusResponse, SkippedCheck> {
         let path = format!("/minio/kms/v1/key/status?key-id={}", encode(name));
         let response = self.get(path).await?;
         if response.status != 200 {

@@ -2,13 +2,14 @@
 //! [`InspectedStore::set_rule`] changes the store.
 //!
 //! [`InspectedStore`] sends the requests. `listing` has those for buckets, and `objects` reads one
-//! object. `minio` and `log` have MinIO's own routes. A request without a result returns a [`Gap`].
+//! object. `minio` and `log` have MinIO's own routes. A request without a result returns a
+//! [`SkippedCheck`].
 
-mod gap;
 mod listing;
 mod log;
 mod minio;
 mod objects;
+mod skipped_check;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,11 +29,11 @@ use keswick_providers::aws::{Credentials, StaticCredentials, url, xml};
 use reqwest::Url;
 use serde::Deserialize;
 
-pub(crate) use self::gap::{Gap, Obstacle};
 pub(crate) use self::listing::{BucketRule, ObjectVersion, PageMarker, VersionPage};
 pub(crate) use self::log::{LOG_ENTRIES_MAX, LogView, TIERS_FAILURE};
 pub(crate) use self::minio::{KeyServer, KmsStatus};
 pub(crate) use self::objects::{ObjectReading, ObjectState};
+pub(crate) use self::skipped_check::{Obstacle, SkippedCheck};
 
 /// Timeout for one request. A listing of MinIO may decrypt each of its objects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -97,10 +98,10 @@ impl StoreError {
     }
 
     /// Describes the failure of `operation` with the error in `response`.
-    fn refusal(response: &RemoteResponse, operation: &str) -> Gap {
+    fn refusal(response: &RemoteResponse, operation: &str) -> SkippedCheck {
         let error = Self::of(response);
         let cause = format!("{operation}: HTTP {}: {}", response.status, error.text());
-        Gap::new(error.obstacle(response.status), cause)
+        SkippedCheck::new(error.obstacle(response.status), cause)
     }
 
     /// Classifies this error, which came with the HTTP status `status`.
@@ -160,8 +161,8 @@ impl InspectedStore {
     ///
     /// # Errors
     ///
-    /// [`Gap`] if the address is invalid.
-    pub(crate) fn at_server(&self, address: &str) -> Result<Self, Gap> {
+    /// [`SkippedCheck`] if the address is invalid.
+    pub(crate) fn at_server(&self, address: &str) -> Result<Self, SkippedCheck> {
         let (client, endpoint) = http_client(address, &self.roots, 1)?;
         Ok(Self {
             client,

@@ -3,7 +3,7 @@
 //! A store may have moved an object's content to a *remote tier*, which is another storage service.
 //! Such content is only read if the caller allows it.
 //!
-//! The [`Obstacle`] of a [`Gap`] classifies why an object could not be checked.
+//! The [`Obstacle`] of a [`SkippedCheck`] classifies why an object could not be checked.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use keswick_http_client::{RemoteError, RemoteResponse, Request};
 use keswick_providers::aws::s3::{ENCRYPTION, ENCRYPTION_KEY, encode, header, key_name};
 use serde::{Deserialize, Serialize};
 
-use super::{Gap, InspectedStore, ObjectVersion, Obstacle, StoreError};
+use super::{InspectedStore, ObjectVersion, Obstacle, SkippedCheck, StoreError};
 
 /// Maximum number of bytes that are read of a response. This is enough for an error body.
 const RESPONSE_BYTES: usize = 16 << 10;
@@ -73,7 +73,7 @@ pub(crate) enum ObjectState {
         cause: String,
     },
     /// Nothing is known, for this reason.
-    NotChecked(Gap),
+    NotChecked(SkippedCheck),
 }
 
 impl InspectedStore {
@@ -102,11 +102,11 @@ impl InspectedStore {
         bucket: &str,
         version: &ObjectVersion,
         path: String,
-    ) -> Result<Option<ObjectReading>, Gap> {
+    ) -> Result<Option<ObjectReading>, SkippedCheck> {
         let response = self
             .send(&Method::HEAD, Request::new(Method::HEAD, path))
             .await?;
-        let gap = Gap::new(Obstacle::Tier, "not read from its remote tier");
+        let gap = SkippedCheck::new(Obstacle::Tier, "not read from its remote tier");
 
         match response.status {
             200 => {
@@ -127,7 +127,7 @@ impl InspectedStore {
         bucket: &str,
         version: &ObjectVersion,
         path: String,
-    ) -> Result<Option<ObjectReading>, Gap> {
+    ) -> Result<Option<ObjectReading>, SkippedCheck> {
         // A caching proxy would otherwise fetch the whole object, and keep it in plain text.
         let separator = if path.contains('?') { '&' } else { '?' };
         let uncacheable = format!("{path}{separator}response-cache-control=no-store");
@@ -146,7 +146,7 @@ impl InspectedStore {
         let response = result?;
         match response.status {
             200 | 206 if response.body.is_empty() && !version.is_empty => {
-                Err(Gap::malformed("has no content"))
+                Err(SkippedCheck::malformed("has no content"))
             }
             200 | 206 => reading_of(&response, version).map(Some),
             _ => {
@@ -157,13 +157,13 @@ impl InspectedStore {
     }
 
     /// Interprets the error `response` to a read of `version`. Returns `None` if the version was
-    /// deleted in the meantime, and a [`Gap`] if the error says nothing about the object.
+    /// deleted in the meantime, and a [`SkippedCheck`] if the error says nothing about the object.
     async fn state_after_error(
         &self,
         bucket: &str,
         version: &ObjectVersion,
         response: &RemoteResponse,
-    ) -> Result<Option<ObjectState>, Gap> {
+    ) -> Result<Option<ObjectState>, SkippedCheck> {
         let error = StoreError::of(response);
         let unreadable = || ObjectState::Unreadable {
             key: None,
@@ -212,7 +212,7 @@ impl InspectedStore {
     }
 
     /// Returns whether the store still lists `version`, or may list it on a later page.
-    async fn is_listed(&self, bucket: &str, version: &ObjectVersion) -> Result<bool, Gap> {
+    async fn is_listed(&self, bucket: &str, version: &ObjectVersion) -> Result<bool, SkippedCheck> {
         let page = self.versions(bucket, &version.name, None, 1000).await?;
 
         let is_same = |other: &ObjectVersion| other.name == version.name && other.id == version.id;
@@ -235,7 +235,7 @@ fn is_about_object(error: &StoreError, obstacle: Obstacle) -> bool {
         && !REQUEST_ERRORS.contains(&&*error.code)
 }
 
-fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, Gap> {
+fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, SkippedCheck> {
     // The HTTP library resolves these segments, and would read another object.
     if version
         .name
@@ -243,7 +243,7 @@ fn object_path(bucket: &str, version: &ObjectVersion) -> Result<String, Gap> {
         .any(|part| matches!(part, "." | ".."))
     {
         let problem = "a name with the segment '.' or '..' cannot be requested";
-        return Err(Gap::new(Obstacle::Name, problem));
+        return Err(SkippedCheck::new(Obstacle::Name, problem));
     }
 
     let path = Request::path_of([bucket].into_iter().chain(version.name.split('/')));
@@ -263,14 +263,17 @@ fn may_succeed_without_range(result: &Result<RemoteResponse, RemoteError>) -> bo
 }
 
 /// Returns what the headers of a successful `response` show.
-fn reading_of(response: &RemoteResponse, version: &ObjectVersion) -> Result<ObjectReading, Gap> {
+fn reading_of(
+    response: &RemoteResponse,
+    version: &ObjectVersion,
+) -> Result<ObjectReading, SkippedCheck> {
     let state = match header(response, &ENCRYPTION_KEY) {
         Some(id) => ObjectState::Encrypted(Some(key_name(id))),
         None if response.headers.contains_key(ENCRYPTION) => ObjectState::Encrypted(None),
         None if version.is_empty => ObjectState::Empty,
         None if response.headers.contains_key(ETAG) => ObjectState::Plain,
         // Without an ETag, this may be the page of a proxy, not an unencrypted object.
-        None => return Err(Gap::malformed("is not an object")),
+        None => return Err(SkippedCheck::malformed("is not an object")),
     };
     Ok(ObjectReading {
         state,

@@ -1,4 +1,4 @@
-//! Describes a skipped check ([`Gap`]) in a diagnosis.
+//! Describes a [`SkippedCheck`] in a diagnosis.
 
 use keswick_http_client::RemoteError;
 use keswick_providers::aws::s3::malformed;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A *skipped check*: the reason why something about the object store could not be checked.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) struct Gap {
+pub(crate) struct SkippedCheck {
     /// Class of the cause, which determines the advice and whether to retry.
     pub(crate) obstacle: Obstacle,
     /// Description of the cause. It may contain text from the store.
@@ -57,8 +57,8 @@ pub(crate) enum Obstacle {
     Unexpected,
 }
 
-impl Gap {
-    /// Creates a `Gap` with the description `cause`.
+impl SkippedCheck {
+    /// Creates a `SkippedCheck` with the description `cause`.
     pub(crate) fn new(obstacle: Obstacle, cause: impl Into<String>) -> Self {
         Self {
             obstacle,
@@ -84,7 +84,7 @@ impl Gap {
     }
 }
 
-impl From<RemoteError> for Gap {
+impl From<RemoteError> for SkippedCheck {
     fn from(error: RemoteError) -> Self {
         let obstacle = match &error {
             RemoteError::CircuitOpen { cause, .. } => {
