@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use keswick_client::Client;
-use keswick_deployment::access::rights::Rights;
+use keswick_deployment::rights::Rights;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use keswick_wire::routes;

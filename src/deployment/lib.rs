@@ -24,6 +24,7 @@ mod notice;
 pub mod playbook;
 pub mod renew;
 pub mod restore;
+pub mod rights;
 pub mod save_id;
 pub mod survey;
 pub mod unchecked;

@@ -5,7 +5,7 @@ use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
 use keswick_deployment::access::admins::note_on_remaining_grants;
 use keswick_deployment::access::assignments::{self, Assignment};
-use keswick_deployment::access::rights::existing_identity;
+use keswick_deployment::rights::existing_identity;
 use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::identity::SelfDescription;
 use keswick_wire::policy::Patterns;

@@ -10,7 +10,7 @@ use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_deployment::access::default_keys::DefaultKeys;
-use keswick_deployment::access::rights::Rights;
+use keswick_deployment::rights::Rights;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::diagnosis::NodeReport;
 use keswick_wire::error::KEY_NOT_FOUND;

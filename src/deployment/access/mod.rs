@@ -7,6 +7,5 @@ pub mod default_keys;
 pub mod overlap;
 pub mod policies;
 pub mod preset;
-pub mod rights;
 pub mod secrets;
 pub mod users;

@@ -9,8 +9,8 @@ use keswick_wire::policy::PolicyResponse;
 use keswick_wire::routes;
 use tokio::time::timeout;
 
-use crate::access::rights::Rights;
 use crate::concurrent_reads::ConcurrentReads;
+use crate::rights::Rights;
 use crate::unchecked::Unchecked;
 
 /// Time after which a check continues with the policies that it has read so far.

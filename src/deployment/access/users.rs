@@ -25,8 +25,8 @@ use serde::Serialize;
 
 use super::assignments::{self, Assignment};
 use crate::access::policies::{Policies, rules_of};
-use crate::access::rights::Rights;
 use crate::access::secrets;
+use crate::rights::Rights;
 use crate::unchecked::Unchecked;
 
 /// Start of an alias of the AWS KMS API.

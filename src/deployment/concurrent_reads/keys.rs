@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::ConcurrentReads;
 use super::pace::Pace;
-use crate::access::rights::Rights;
+use crate::rights::Rights;
 
 /// Number of keys that are read from an external keystore each second, unless the user chooses
 /// another rate. The rate is fixed, because no keystore reports its quota in advance, and Vault can

@@ -16,7 +16,7 @@ use super::deployed::Deployed;
 use super::key_pairs::is_from_dropped_authority;
 use super::node_config::NodeConfig;
 use super::running_cluster::{RunningCluster, UserCredentials, Verification};
-use super::{ADMIN_ENVIRONMENT, REMOVED_MARKER, inventory};
+use super::{ADMIN_ENVIRONMENT, REMOVAL_FILE, inventory};
 use crate::DeploymentError;
 use crate::environment_file::with_server;
 
@@ -42,7 +42,7 @@ pub fn add_to_lists_except_inventory(
     let setting = format!("cluster.members.{}", node.name());
     edit_others(directory, node, |other| other.set(&setting, &address))?;
 
-    files::remove(&node.directory.join(REMOVED_MARKER))?;
+    files::remove(&node.directory.join(REMOVAL_FILE))?;
     edit_servers(directory, node, /* should_be_listed */ true, warnings)?;
 
     let chain = read_certificates(&node.directory.join(CERTIFICATE_FILE));
@@ -117,7 +117,7 @@ pub fn remove_from_lists(
 
     let note = "This member was removed. 'kes cluster add' or 'join' uses its files again.\n";
     Ok(files::replace_or_create(
-        &node.directory.join(REMOVED_MARKER),
+        &node.directory.join(REMOVAL_FILE),
         note,
     )?)
 }

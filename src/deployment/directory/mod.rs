@@ -42,10 +42,10 @@ pub const SERVICE_HOME: &str = "/etc/kes";
 
 /// Prefix that comments out the settings that create keys, until a snapshot has been restored. A
 /// restore needs an empty cluster.
-pub const POSTPONED_MARKER: &str = "#after-restore# ";
+pub const POSTPONED_PREFIX: &str = "#after-restore# ";
 
 /// Name of the *removal file*, which marks the directory of a removed member.
-const REMOVED_MARKER: &str = ".removed";
+const REMOVAL_FILE: &str = ".removed";
 
 /// Returns the sorted directories of the nodes in `directory` that are, or are not, marked as
 /// removed.
@@ -55,7 +55,7 @@ fn node_folders(directory: &Path, is_marked: bool) -> Result<Vec<PathBuf>, Deplo
         let path = entry.map_err(files::failed("read", directory))?.path();
         if path.is_dir()
             && files::exists(&path.join(CONFIG_FILE))?
-            && files::exists(&path.join(REMOVED_MARKER))? == is_marked
+            && files::exists(&path.join(REMOVAL_FILE))? == is_marked
         {
             nodes.push(path);
         }

@@ -12,7 +12,7 @@ use keswick_wire::cluster::MemberStatus;
 
 use super::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use super::layout::PlannedNode;
-use super::{CONFIG_FILE, REMOVED_MARKER, check_not_encrypted, node_directories, node_folders};
+use super::{CONFIG_FILE, REMOVAL_FILE, check_not_encrypted, node_directories, node_folders};
 use crate::DeploymentError;
 
 /// The text of a node's configuration. Settings are named by their path, such as `cluster.name`.
@@ -59,7 +59,7 @@ impl NodeConfig {
 
     /// Returns whether the directory lists the node as a former member.
     pub fn is_marked_as_removed(&self) -> bool {
-        self.directory.join(REMOVED_MARKER).exists()
+        self.directory.join(REMOVAL_FILE).exists()
     }
 
     /// Reads the configuration of the node `name` in `directory`, even of a removed member. Returns

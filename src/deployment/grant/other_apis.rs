@@ -16,11 +16,11 @@ use keswick_wire::routes;
 use tokio::time::timeout;
 
 use crate::DeploymentError;
-use crate::access::rights::Rights;
-use crate::directory::POSTPONED_MARKER;
+use crate::directory::POSTPONED_PREFIX;
 use crate::directory::inventory::deploy_command;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::RunningCluster;
+use crate::rights::Rights;
 use crate::unchecked::Unchecked;
 
 /// Time after which a server counts as unreachable.
@@ -201,7 +201,7 @@ fn check_editable(node: &NodeConfig, api: Api) -> Result<(), DeploymentError> {
 
     let problem = if verifies_clients && !node.has(&requirement) {
         &format!("with 'tls.auth: on', you must also set '{requirement}'")
-    } else if node.text.expose().contains(POSTPONED_MARKER) {
+    } else if node.text.expose().contains(POSTPONED_PREFIX) {
         "some of its settings wait for a restore"
     } else if node.runs_on_this_machine()? && !node.runs_from_this_directory() {
         "the node runs from another copy of this directory"

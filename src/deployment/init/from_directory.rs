@@ -20,7 +20,7 @@ use super::snapshot::ChosenSnapshot;
 use super::{COMMAND, Request, admin_environment, directories, make_certificates_public};
 use crate::DeploymentError;
 use crate::api_key_file::read_api_key;
-use crate::directory::POSTPONED_MARKER;
+use crate::directory::POSTPONED_PREFIX;
 use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
     encode_certificates, is_signed_by, new_key_pair, read_certificates, trusted_authority,
@@ -42,7 +42,7 @@ use crate::unchecked::Notice;
 /// The cluster that was prepared.
 pub(super) struct Prepared {
     pub(super) nodes: Vec<PlannedNode>,
-    /// Whether settings were commented out with [`POSTPONED_MARKER`] until after the restore.
+    /// Whether settings were commented out with [`POSTPONED_PREFIX`] until after the restore.
     pub(super) has_postponed_settings: bool,
     /// Path of the snapshot that was recorded for the Ansible playbook of the restore, if any.
     pub(super) snapshot: Option<PathBuf>,
@@ -105,7 +105,7 @@ pub(super) fn prepare(
         config.retain_members(|name| member_names.iter().any(|member| member == name))?;
         allow_empty_start(&mut config)?;
 
-        has_postponed_settings |= config.text.expose().contains(POSTPONED_MARKER);
+        has_postponed_settings |= config.text.expose().contains(POSTPONED_PREFIX);
         new_directory.add_text(node, CONFIG_FILE, config.text.expose());
     }
 
@@ -205,8 +205,8 @@ fn allow_empty_start(config: &mut NodeConfig) -> Result<(), DeploymentError> {
     config.comment_out("cluster.site", "# ")?;
     // These sections make a node create keys at its start. The operator removes the comment prefix
     // after the restore.
-    config.comment_out("keys", POSTPONED_MARKER)?;
-    config.comment_out("aws_kms", POSTPONED_MARKER)?;
+    config.comment_out("keys", POSTPONED_PREFIX)?;
+    config.comment_out("aws_kms", POSTPONED_PREFIX)?;
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use keswick_base::text::quoting::shell_word;
 use super::from_directory::Prepared;
 use crate::directory::inventory::{deploy_command, playbook_command};
 use crate::directory::layout::PlannedNode;
-use crate::directory::{DEFAULT_DIRECTORY, POSTPONED_MARKER};
+use crate::directory::{DEFAULT_DIRECTORY, POSTPONED_PREFIX};
 
 /// What the operator must do on the host of a service before its [`start_command`].
 pub(crate) const HOST_PREPARATION: &str =
@@ -120,7 +120,7 @@ pub(super) fn restore_instructions(
          If the authority was replaced since then, give all clients this 'servers.crt'.\n"
     };
     // The `sed` of macOS needs a suffix after `-i`.
-    let enable = format!("sed -i.postponed 's/^{POSTPONED_MARKER}//'");
+    let enable = format!("sed -i.postponed 's/^{POSTPONED_PREFIX}//'");
     let machine_steps = match nodes[0].home {
         Some(_) => "",
         None => "\n   Copy and install the files again, and delete the copies. Then:\n\n",

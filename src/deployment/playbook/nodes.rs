@@ -12,7 +12,7 @@ use super::host::{digest, read_folder};
 use super::restart::serves_nothing;
 use super::root_keys::count_split_keys;
 use crate::DeploymentError;
-use crate::directory::POSTPONED_MARKER;
+use crate::directory::POSTPONED_PREFIX;
 use crate::directory::deployed::Deployed;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{
@@ -106,7 +106,7 @@ impl Nodes<'_> {
             if !config.has("cluster.id") {
                 config.set("cluster.id", id)?;
             }
-            config.text = SecretString::new(config.text.expose().replace(POSTPONED_MARKER, ""));
+            config.text = SecretString::new(config.text.expose().replace(POSTPONED_PREFIX, ""));
 
             config.save()?;
             has_changed |= config.text.expose() != node.text.expose();
