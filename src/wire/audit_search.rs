@@ -24,6 +24,16 @@ pub fn admin_of_policy(policy: &str) -> Option<&str> {
     policy.strip_prefix("(admin:")?.strip_suffix(')')
 }
 
+/// Returns the value of `policy` in the records of an identity that has lost its `former` policy.
+pub fn policy_of_revoked(former: &str) -> String {
+    format!("(revoked:{former})")
+}
+
+/// Returns the name in a result of [`policy_of_revoked`], or `None` for any other `policy`.
+pub fn former_policy(policy: &str) -> Option<&str> {
+    policy.strip_prefix("(revoked:")?.strip_suffix(')')
+}
+
 /// Conditions that a record must meet. An omitted field matches every record.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

@@ -7,7 +7,7 @@ pub mod pattern;
 pub mod policy;
 pub mod policy_set;
 pub mod replicated;
-pub(crate) mod revoked;
+mod revoked;
 mod shadowed;
 
 pub use handle::{AccessDenied, Authorizer, ClusterPolicySource, Permit};

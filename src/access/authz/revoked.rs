@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use keswick_base::identity::Identity;
+use keswick_wire::audit_search::policy_of_revoked;
 use rpds::HashTrieMapSync;
 
 /// Maximum number of identities that are remembered.
 const IDENTITIES_MAX: usize = 10_000;
-
-/// Start of the value of `policy` in the records of a revoked identity: `(revoked:NAME)`.
-const PREFIX: &str = "(revoked:";
 
 /// The identities that have lost their policy since this server started. They have no rights.
 #[derive(Clone, Debug, Default)]
@@ -28,16 +26,11 @@ impl RevokedIdentities {
             self.0.remove_mut(&dropped);
         }
         self.0
-            .insert_mut(identity.clone(), format!("{PREFIX}{policy})").into());
+            .insert_mut(identity.clone(), policy_of_revoked(policy).into());
     }
 
     /// Returns the value of `policy` for the records of `identity`, or `None` if it is not listed.
     pub(super) fn policy_in_records(&self, identity: &Identity) -> Option<&Arc<str>> {
         self.0.get(identity)
     }
-}
-
-/// Returns the former policy that a record's `policy` names, or `None` unless it was revoked.
-pub(crate) fn former_policy(policy: &str) -> Option<&str> {
-    policy.strip_prefix(PREFIX)?.strip_suffix(')')
 }

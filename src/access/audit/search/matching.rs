@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 use keswick_wire::audit_search::{
     ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RESULT_UNKNOWN, RecordPeriod, SearchPart,
-    admin_of_policy,
+    admin_of_policy, former_policy,
 };
 use keswick_wire::kv::SecretRight;
 use keswick_wire::routes;
@@ -20,7 +20,6 @@ use memchr::memmem::Finder;
 use serde_json::Value;
 
 use super::LineStart;
-use crate::authz::revoked::former_policy;
 
 /// Size in bytes from which the collected matches are sent.
 const PART_BYTES: usize = 128 << 10;
