@@ -325,7 +325,7 @@ fn rehearse_restore(real: &Reader<'_>) {
 }
 
 /// Returns the credentials for clients of the AWS KMS API.
-fn aws_secrets(operator: &mut Operator<'_>) -> Vec<String> {
+fn aws_secrets(operator: &Operator<'_>) -> Vec<String> {
     let printed = operator
         .reader
         .assert_works("kes identity aws archive-access/apikey");

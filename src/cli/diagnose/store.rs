@@ -39,7 +39,7 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
 fn print(result: &CheckResult, args: &DiagnoseArgs) -> Result<(), Failure> {
     let output = Output::detect().with_color(args.color.color);
     if args.json {
-        return Ok(output.print_json(&result.as_json(), /* may_indent */ true)?);
+        return output.print_json(&result.as_json(), /* may_indent */ true);
     }
 
     if args.all_objects
@@ -48,7 +48,7 @@ fn print(result: &CheckResult, args: &DiagnoseArgs) -> Result<(), Failure> {
         let table = output.table(["Bucket", "Objects", "State"], rows);
         output.print(&format!("{table}\n"))?;
     }
-    Ok(output.print(&diagnosis_text(result.diagnosis(), &output))?)
+    output.print(&diagnosis_text(result.diagnosis(), &output))
 }
 
 impl From<CheckError> for Failure {

@@ -60,7 +60,7 @@ pub(super) async fn run(args: &KvImportArgs) -> Result<(), Failure> {
     match source.settings().await {
         Ok(settings) => warn_of_settings(mount, &settings),
         Err(error) => {
-            print_notice(Unchecked::Unavailable(error.to_string()).notice("the mount's settings"))
+            print_notice(Unchecked::Unavailable(error.to_string()).notice("the mount's settings"));
         }
     }
 

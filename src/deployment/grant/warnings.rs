@@ -43,7 +43,7 @@ impl Wanted {
         };
 
         let names = client.list_keys("*").await.map_err(|error| {
-            notify(Unchecked::from(error).notice("whether MinIO loses existing keys"))
+            notify(Unchecked::from(error).notice("whether MinIO loses existing keys"));
         });
         if let Some(name) = names.iter().flatten().find(is_withdrawn) {
             let warning = format!(

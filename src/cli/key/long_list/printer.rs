@@ -7,10 +7,9 @@ use keswick_wire::key::KeyDescription;
 
 use crate::failure::Failure;
 use crate::key::args::KeyListArgs;
-use crate::key::removed_keys::format_hours;
 use crate::key::status::last_use_text;
 use crate::terminal::output::{Output, json};
-use crate::terminal::time;
+use crate::terminal::time::{self, format_hours};
 
 /// Time for which output is collected before it is written. A command that fails sooner prints no
 /// partial list.
