@@ -6,11 +6,11 @@ Usage: with_grant.py hvac|boto3 encrypt|rewrap|decrypt KEY BASE64
 import sys
 from base64 import b64decode, b64encode
 
-import boto3
-import hvac
+import boto3  # type: ignore[import-not-found]
+import hvac  # type: ignore[import-untyped]
 
 
-def with_hvac(operation, key, data):
+def with_hvac(operation: str, key: str, data: str) -> object:
     transit = hvac.Client().secrets.transit
     assert transit.read_key(key)["data"]["name"] == key
     if operation == "encrypt":
@@ -20,7 +20,7 @@ def with_hvac(operation, key, data):
     return transit.decrypt_data(key, ciphertext=data)["data"]["plaintext"]
 
 
-def with_boto3(operation, key, data):
+def with_boto3(operation: str, key: str, data: str) -> object:
     kms = boto3.client("kms")
     if operation == "encrypt":
         result = kms.encrypt(KeyId=key, Plaintext=b64decode(data))["CiphertextBlob"]
