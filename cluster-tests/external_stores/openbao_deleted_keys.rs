@@ -77,11 +77,12 @@ async fn an_overview_reads_keys_only_with_all_and_names_a_damaged_one() {
     };
 
     let limited = overview(&[]);
-    assert_eq!(limited["keys"]["total"], 2);
+    // The server has also created its predefined key.
+    assert_eq!(limited["keys"]["total"], 3);
     assert_eq!(limited["keys"]["described"], json!([]));
     assert!(limited["not_seen"].to_string().contains("'--all'"));
 
     let all = overview(&["--all"]);
-    assert_eq!(all["keys"]["described"][0]["name"], "sound");
+    assert_eq!(all["keys"]["described"][1]["name"], "sound");
     assert!(all["not_seen"].to_string().contains("malformed"), "{all}");
 }

@@ -53,7 +53,6 @@ fn only_a_terminal_gets_hints() {
     for (script, hint) in [
         ("KES_CA_FILE= kes key ls", "Hint: set KES_CA_FILE"),
         ("KES_API_KEY= kes key ls", "admin.env"),
-        (r#"cd "$1"; KES_API_KEY= kes key ls"#, "run: . ./admin.env"),
         ("KES_API_KEY=$(kes identity) kes key ls", "error log"),
         ("KES_API_KEY=app.apikey kes key ls", "the key itself"),
         ("kes policy assign app app.apikey", "kes identity of"),
@@ -76,6 +75,7 @@ fn only_a_terminal_gets_hints() {
             "genrate",
         ),
         ("kes init 3", "--nodes 3"),
+        (r#"cd "$1"; KES_API_KEY= kes key ls"#, "run: . ./admin.env"),
         (
             r#"export KES_CLIENT_KEY=old.key; . "$1/admin.env"; kes cluster status"#,
             "healthy",
