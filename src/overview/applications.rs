@@ -28,6 +28,9 @@ pub struct Application {
     pub preset: Option<&'static str>,
     pub(crate) identities: Vec<String>,
     pub(crate) login_roles: Vec<String>,
+    /// Whether the policy is known to have neither an identity nor a login role.
+    #[serde(skip)]
+    pub(crate) lacks_client: bool,
     /// Rights to keys. Empty for an admin, who has all.
     pub(crate) keys: Vec<Right>,
     /// Rights to KV secrets.
@@ -170,6 +173,7 @@ impl Application {
             (self.denials > 0).then(|| format!("{} denied", self.denials)),
             (self.failures > 0).then(|| format!("{} failed", self.failures)),
             (!self.missing_keys.is_empty()).then(|| "key missing".to_owned()),
+            self.lacks_client.then(|| "no identity".to_owned()),
         ];
         troubles
             .into_iter()

@@ -207,17 +207,27 @@ impl<'a> Reader<'a> {
         let mut names = self.or_note(names, "the keys")?;
         names.sort_unstable();
 
+        let removed = self
+            .or_note(removed, "the removed keys")
+            .unwrap_or_default();
+        let is_reserved = |name: &&String| is_clients_key(Some(self.report), name);
+        let reserved = names
+            .iter()
+            .filter(is_reserved)
+            .cloned()
+            .collect::<Vec<_>>();
+        let removed_clients_key = removed
+            .iter()
+            .find(is_reserved)
+            .filter(|_| reserved.is_empty())
+            .cloned();
+
         Some(Keys {
             total: names.len(),
-            reserved: names
-                .iter()
-                .filter(|name| is_clients_key(Some(self.report), name))
-                .cloned()
-                .collect(),
+            reserved,
+            removed_clients_key,
             names,
-            removed: self
-                .or_note(removed, "the removed keys")
-                .unwrap_or_default(),
+            removed,
             described: Vec::new(),
         })
     }
@@ -294,11 +304,16 @@ impl<'a> Reader<'a> {
         if let Some(gap) = &policies.gap {
             self.note(gap.message("all applications"));
         }
-        let assignments = self
-            .or_note(assignments, "the applications' identities and denials")
-            .unwrap_or_default();
+        let assignments = self.or_note(assignments, "the applications' identities and denials");
+        let knows_identities = assignments.is_some();
 
-        let applications = Application::all(&policies.found, assignments, list);
+        let mut applications =
+            Application::all(&policies.found, assignments.unwrap_or_default(), list);
+        for application in &mut applications {
+            let is_unassigned =
+                application.identities.is_empty() && application.login_roles.is_empty();
+            application.lacks_client = knows_identities && is_unassigned && !application.is_admin();
+        }
         Some((policies, applications))
     }
 }

@@ -12,6 +12,9 @@ use crate::time::Period;
 /// Number of keys that a [`Problem`] names.
 const KEY_NAMES_MAX: usize = 3;
 
+/// Age in seconds from which the copy of a backup job needs attention. The job runs every minute.
+const COPY_AGE_MAX: u64 = 180;
+
 /// How a part of the overview is rated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Status {
@@ -193,6 +196,7 @@ impl Overview {
         });
         let (status, headline) = match backup.age().map(Period::rounded) {
             Some(age) if is_failing => (Status::Bad, format!("failing, {age} old")),
+            Some(age) if is_late(backup) => (Status::Attention, format!("late, {age} old")),
             Some(age) => (Status::Good, format!("{age} old")),
             None if is_failing => (Status::Bad, "none confirmed".to_owned()),
             None => (Status::Attention, "none confirmed".to_owned()),
@@ -205,7 +209,16 @@ impl Overview {
     }
 }
 
+/// Returns whether the backup depends on a job that has not confirmed a copy for too long.
+fn is_late(backup: &Backup) -> bool {
+    !backup.is_in_bucket && backup.age().is_some_and(|age| age > COPY_AGE_MAX)
+}
+
 fn backup_details(backup: &Backup) -> String {
+    // The count of keys is about the members' latest snapshot, which the backup may still lack.
+    let is_copied = backup
+        .age()
+        .is_some_and(|age| Some(age) <= backup.snapshot_age);
     let snapshot = match backup.snapshot_age {
         Some(age) => format!("snapshot {} old", Period::rounded(age)),
         None => "no scheduled snapshot".to_owned(),
@@ -213,6 +226,7 @@ fn backup_details(backup: &Backup) -> String {
     match backup.keys_without_snapshot {
         _ if backup.has_external_keystore => format!("{snapshot}, without the keystore's keys"),
         _ if backup.snapshot_age.is_none() => snapshot,
+        0 if !is_copied => format!("{snapshot}, copy unconfirmed"),
         0 => format!("{snapshot}, with all keys"),
         1 => format!("{snapshot}, 1 key is newer"),
         count => format!("{snapshot}, {count} keys are newer"),
@@ -281,4 +295,29 @@ fn join_counts<const N: usize>(counts: [(usize, &str, &str); N]) -> String {
         })
         .collect::<Vec<_>>()
         .join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_wire::backup_job::BackupJobStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_is_newer_than_the_copy_does_not_count_as_the_backup() {
+        let backup = |confirmed_age| Backup {
+            snapshot_age: Some(30),
+            is_in_bucket: false,
+            job: Some(BackupJobStatus {
+                confirmed_age: Some(confirmed_age),
+                ..BackupJobStatus::default()
+            }),
+            keys_without_snapshot: 0,
+            has_external_keystore: false,
+        };
+
+        assert!(backup_details(&backup(10)).ends_with("with all keys"));
+        assert!(backup_details(&backup(60)).ends_with("copy unconfirmed"));
+        assert!(!is_late(&backup(COPY_AGE_MAX)) && is_late(&backup(COPY_AGE_MAX + 1)));
+    }
 }

@@ -97,6 +97,17 @@ fn problems_of_keys_and_applications_show_before_any_client_fails() {
 }
 
 #[test]
+fn a_policy_without_an_identity_and_a_removed_key_of_the_aws_clients_show() {
+    let (cluster, _server) = NewCluster::running();
+    let unassigned = r#"kes key create my-key aws-kms-clients
+        echo '{"allow": ["/v1/key/decrypt/my-key"]}' | kes policy create app -"#;
+    assert_shows(&screen(&cluster, unassigned, 0), &["my-key no identity"]);
+
+    let removed = screen(&cluster, "kes key rm --yes aws-kms-clients", 1);
+    assert_shows(&removed, &["can log in; key: aws-kms-clients"]);
+}
+
+#[test]
 fn a_dead_member_hides_no_key_and_a_dead_cluster_is_not_seen() {
     let cluster = NewCluster::init(3);
     let mut servers = [1, 2, 3].map(|node| cluster.start(node));
