@@ -191,8 +191,8 @@ fn change_members(operator: &mut Operator<'_>) {
     operator.reader.stop_servers();
     operator.replace_disk(3);
     operator.start(&[1, 2, 3]);
+    operator.follow(MEMBERS, "kes cluster replace node3");
     operator.follow(MEMBERS, AS_ADMIN);
-    operator.follow(MEMBERS, "kes cluster status");
     operator.follow("operate/upgrades.md", "kes status --check ready");
     operator
         .until_status(|status| status.contains("healthy") && status.matches(" yes ").count() == 3);
