@@ -279,6 +279,9 @@ fn level_text(level: u64, status: &ClusterStatus) -> String {
 
     let condition = match (next.members.as_slice(), next.held) {
         ([], true) => "for 'kes cluster upgrade'".to_owned(),
+        ([], false) if next.seconds == 0 => {
+            return format!("{level}; being raised to {}", next.level);
+        }
         ([], false) => format!("for {}", hours_and_minutes(next.seconds)),
         (members, _) => format!(
             "for {} to respond with release {} or newer",

@@ -349,6 +349,7 @@ async fn the_status_shows_what_blocks_the_next_feature_level() {
         ),
         ("\"seconds\":7201", "  Level      1; 2 waits for 2h1m\n"),
         ("\"seconds\":60", "  Level      1; 2 waits for 1m\n"),
+        ("\"seconds\":0", "  Level      1; being raised to 2\n"),
         (
             "\"held\":true",
             "  Level      1; 2 waits for 'kes cluster upgrade'\n",
