@@ -45,7 +45,11 @@ fn module_of<'a>(crate_name: &'a str, folder: &'a str) -> &'a str {
         ("login", _) => "authz",
         ("http_client" | "providers", _) => "keystore",
         // These crates implement commands and log nothing.
-        ("deployment" | "diagnosis" | "kubernetes_kms", _) => "cli",
+        (
+            "backup_folder" | "deployment" | "diagnosis" | "kubernetes_kms" | "overview"
+            | "store_check",
+            _,
+        ) => "cli",
         _ => crate_name,
     }
 }
