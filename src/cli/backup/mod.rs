@@ -19,10 +19,11 @@ use serde_json::json;
 
 use self::args::BackupArgs;
 use crate::args::positional::Arguments;
+use crate::connect;
 use crate::failure::Failure;
+use crate::runtime::{block_on, block_on_without_ctrl_c_handler};
 use crate::terminal::output::{Output, print_labeled_error, print_note};
 use crate::terminal::progress::{with_blocking_progress, with_progress};
-use crate::{block_on, block_on_without_ctrl_c_handler, connect};
 
 /// Default of `--timeout`: the time in which the nodes usually write a snapshot that the job has
 /// requested ahead of their schedule.

@@ -38,10 +38,11 @@ use self::site::args::SiteCommand;
 use super::connect;
 use super::diagnose::args::DiagnoseArgs;
 use super::failure::Failure;
+use super::loaded_directory;
+use super::runtime::{block_on, block_on_without_ctrl_c_handler};
 use super::terminal::output::{Output, report_change};
 use super::terminal::watch::watch;
 use super::terminal::width::{columns, pad};
-use super::{block_on, loaded_directory};
 use args::{ClusterCommand, ServerCommandArgs};
 
 /// Runs `kes cluster`. `diagnose` runs `kes cluster diagnose`, another name of `kes diagnose`.
@@ -74,7 +75,7 @@ pub(crate) fn run(
             match request {
                 // An upload handles Ctrl-C itself, in order to remove its unfinished parts.
                 Request::Save(path, _) if snapshot_bucket::is_url(path) => {
-                    super::block_on_without_ctrl_c_handler(command)
+                    block_on_without_ctrl_c_handler(command)
                 }
                 _ => block_on(command),
             }

@@ -12,8 +12,9 @@ use keswick_client::{Client, ClientError};
 use keswick_node::harden;
 
 use crate::args::ConnectionFlags;
+use crate::connect;
+use crate::runtime::block_on;
 use crate::terminal::output::EnvLookup;
-use crate::{block_on, connect};
 
 /// How long the shell may have to wait for the names of keys.
 const KEY_NAMES_TIMEOUT: Duration = Duration::from_millis(1500);
