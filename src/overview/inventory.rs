@@ -275,8 +275,7 @@ impl<'a> Reader<'a> {
                 Ok(key) => keys.push(Key::new(key, self.now)),
                 // The key was removed after it was listed, or the keystore also lists deleted keys.
                 Err(error) if error.is_api(404, KEY_NOT_FOUND) => {}
-                // Only this key is refused or damaged.
-                Err(error) if error.is_refusal() || error.status() == Some(500) => {
+                Err(error) if is_about_one_key(&error) => {
                     first_error.get_or_insert_with(|| format!("{}: {error}", quote(name)));
                 }
                 Err(error) => return Err(Unchecked::from(error)),
@@ -316,4 +315,10 @@ impl<'a> Reader<'a> {
         }
         Some((policies, applications))
     }
+}
+
+/// Returns whether a failed description says nothing about the other keys: only its own key is
+/// refused or damaged.
+fn is_about_one_key(error: &ClientError) -> bool {
+    error.is_refusal() || error.status() == Some(500) || error.is_api(502, "failed to read key")
 }
