@@ -92,6 +92,7 @@ fn give_access(reader: &mut Reader<'_>) {
     );
     reader.run_block(page, "kes access ls\n");
     reader.run_block(page, "kes access grant on-call");
+    reader.run_block(page, "kes access grant audit");
     reader.run_block(page, "kes access grant alice");
     reader.assert_works(use_key);
     reader.run_block(page, "kes access revoke");

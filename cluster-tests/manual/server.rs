@@ -15,8 +15,12 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block("deploy/keystores.md", "export KES_SERVER");
     read_metrics(&mut reader);
     // Don't require the exit code 0, because a busy machine can cause warnings.
-    for start in ["kes diagnose", "kes diagnose --bundle"] {
-        let output = reader.try_run_block("repair/diagnosis.md", start);
+    for (page, start) in [
+        ("repair/diagnosis.md", "kes diagnose"),
+        ("repair/diagnosis.md", "kes diagnose --bundle"),
+        ("operate/monitoring.md", "kes overview"),
+    ] {
+        let output = reader.try_run_block(page, start);
         assert!(
             !output.stdout.is_empty() && output.stderr.is_empty(),
             "{output:?}"
