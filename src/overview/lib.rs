@@ -76,7 +76,7 @@ impl Overview {
             not_seen,
             cluster_id: servers::cluster_id(observations),
             members: servers::members(observations),
-            backup: Backup::of(observations),
+            backup: servers::backup(observations),
             applications,
             keys: inventory.keys,
         }

@@ -1,6 +1,6 @@
 //! The members of the cluster, as the surveys of the diagnosis show them.
 
-use keswick_diagnosis::Observations;
+use keswick_diagnosis::{Backup, Observations};
 use keswick_wire::diagnosis::NodeReport;
 use serde::Serialize;
 
@@ -87,4 +87,19 @@ pub(crate) fn cluster_id(observations: &Observations<'_>) -> Option<String> {
         .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id))
         .find(|id| !id.is_empty())
         .cloned()
+}
+
+/// Returns the state of the backup. The age of a snapshot that a job has to copy is that of the
+/// newest file, including early snapshots, because their keys count as saved.
+pub(crate) fn backup(observations: &Observations<'_>) -> Option<Backup> {
+    let mut backup = Backup::of(observations)?;
+    if !backup.is_in_bucket {
+        let file_ages = observations.nodes.values().filter_map(|report| {
+            let files = &report.cluster.as_ref()?.snapshots.as_ref()?.files;
+            let newest = files.iter().map(|file| file.time).max()?;
+            Some(report.time?.abs_diff(newest))
+        });
+        backup.snapshot_age = backup.snapshot_age.map(|age| file_ages.fold(age, u64::min));
+    }
+    Some(backup)
 }

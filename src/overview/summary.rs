@@ -218,7 +218,7 @@ fn backup_details(backup: &Backup) -> String {
     // The count of keys is about the members' latest snapshot, which the backup may still lack.
     let is_copied = backup
         .age()
-        .is_some_and(|age| Some(age) <= backup.snapshot_age);
+        .is_some_and(|age| Some(age) < backup.snapshot_age);
     let snapshot = match backup.snapshot_age {
         Some(age) => format!("snapshot {} old", Period::rounded(age)),
         None => "no scheduled snapshot".to_owned(),

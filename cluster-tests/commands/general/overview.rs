@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::commands::backups::backup::{grant, init, until_complete};
+use crate::commands::backups::backup::{grant, init, single_node, until_complete};
 use crate::commands::new_cluster::{NewCluster, finish};
 use crate::harness::command::pty::Terminal;
 
@@ -105,6 +105,16 @@ fn a_policy_without_an_identity_and_a_removed_key_of_the_aws_clients_show() {
 
     let removed = screen(&cluster, "kes key rm --yes aws-kms-clients", 1);
     assert_shows(&removed, &["can log in; key: aws-kms-clients"]);
+}
+
+#[test]
+fn a_key_that_only_an_early_snapshot_has_is_not_in_the_backup() {
+    let (cluster, _server) = single_node();
+    cluster.succeeds("kes key create newer");
+
+    cluster.until_printed("kes diagnose --notes", "without a snapshot: 0");
+    let text = cluster.output("kes overview");
+    assert!(text.contains("unconfirmed"), "{text}");
 }
 
 #[test]
