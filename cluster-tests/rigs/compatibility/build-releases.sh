@@ -14,6 +14,8 @@ trap 'rm -rf "$work"' EXIT
 . "$root/cluster-tests/rigs/compatibility/releases.sh"
 program=$directory/$previous_commit/kes.xz
 mkdir -p "${program%/*}"
+# Suites that start at the same time would write the same temporary file.
+exec 8<"${program%/*}" && flock 8
 if [ -n "$published" ] && [ -f "$published/$previous_commit/kes.xz" ]; then
     cat "$published/$previous_commit/kes.xz" >"$program.tmp"
 elif [ -f "$program" ]; then
