@@ -63,7 +63,8 @@ def set_up(site: Site) -> None:
     headers = {f"x-amz-server-side-encryption-customer-{name}": value for name, value in customer_key.items()}
     over_tls(site.store, headers)
 
-    assert f"checked only a sample: 3 objects in 2 buckets at http://127.0.0.1:{PORT}" in shell(commands("6. Check the store"))
+    sample = shell(commands("Check a sample", page=PAGE))
+    assert f"checked only a sample: 3 objects in 2 buckets at http://127.0.0.1:{PORT}" in sample
     assert re.search(r"auto +1 +encrypted with a customer's key", shell(commands("Read all objects", page=PAGE)))
     assert Path("problems.jsonl").read_text() == ""
 
