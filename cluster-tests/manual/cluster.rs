@@ -6,11 +6,17 @@ use crate::harness::ports::free_ports;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 const PAGE: &str = "deploy/cluster.md";
+const PRODUCTION: &str = "guide/production.md";
+const KEYS: &str = "guide/keys.md";
+const RUN: &str = "guide/run.md";
 const MEMBERS: &str = "operate/members.md";
 /// Start of the blocks that make the reader the admin.
 const AS_ADMIN: &str = ". kes-cluster/admin.env";
 /// Start of the block that restores a snapshot.
 pub(super) const RESTORE: &str = ". kes-cluster/admin.env\nkes cluster snapshot restore";
+/// Start of the block that saves a snapshot before an upgrade.
+const SAVE_BEFORE_UPGRADE: &str =
+    ". kes-cluster/admin.env\nkes cluster status --wait\nkes cluster snapshot save";
 const NODES: std::ops::RangeInclusive<usize> = 1..=4;
 
 /// An operator who works on four machines. The fourth runs no node at first.
@@ -136,7 +142,7 @@ pub(super) fn follow(manual: &Manual) {
 }
 
 fn bootstrap(operator: &mut Operator<'_>) {
-    operator.switch_to_node(1).follow(PAGE, "kes init");
+    operator.switch_to_node(1).follow(PRODUCTION, "kes init");
     operator.reader.assert_works(
         "printf '%s:\\n  enabled: true\\n' transit aws_kms | tee -a kes-cluster/*/config.yml",
     );
@@ -145,19 +151,21 @@ fn bootstrap(operator: &mut Operator<'_>) {
         operator.configure(node);
     }
     operator.switch_to_node(1).start(&[1, 2, 3]);
-    operator.follow(PAGE, AS_ADMIN);
+    operator.follow(PRODUCTION, AS_ADMIN);
     operator.follow(PAGE, &format!("{AS_ADMIN} && kes cluster status"));
     operator.until_status(|status| status.contains("Level      6"));
 }
 
 fn everyday_operation(operator: &mut Operator<'_>) {
+    operator
+        .reader
+        .assert_works("kes access grant backup --preset backup");
     for (page, start) in [
         ("operate/server.md", "kes server --config"),
         ("operate/server.md", "kes status --check live"),
         ("connect/kubernetes-secrets.md", "kes key create kubernetes"),
-        ("operate/backup.md", AS_ADMIN),
-        ("operate/certificates.md", AS_ADMIN),
-        ("operate/audit.md", "kes audit search"),
+        (RUN, ". kes-cluster/admin.env\nkes status"),
+        (KEYS, "kes audit search --key"),
         ("operate/audit.md", "kes audit key"),
         ("operate/audit.md", "kes audit verify"),
     ] {
@@ -165,10 +173,12 @@ fn everyday_operation(operator: &mut Operator<'_>) {
     }
 
     operator.reader.assert_works("kes key create my-key");
-    operator.follow("use/keys.md", "kes key rotate my-key");
+    operator.follow(KEYS, "kes key rotate my-key");
     operator.follow("use/keys.md", "kes key info my-key");
     operator.follow("use/keys.md", "kes key version rm my-key");
-    operator.follow("use/keys.md", "kes key disable my-key");
+    operator.follow(KEYS, "kes key disable my-key");
+    operator.follow(KEYS, "kes key edit --deletion-allowed true");
+    operator.follow(KEYS, "kes key restore my-key");
 
     let manual = operator.reader.manual;
     let one_of_these = manual.block("use/keys.md", "kes key restore --add my-key");
@@ -192,13 +202,13 @@ fn change_members(operator: &mut Operator<'_>) {
     operator.replace_disk(3);
     operator.start(&[1, 2, 3]);
     operator.follow(MEMBERS, "kes cluster replace node3");
-    operator.follow(MEMBERS, AS_ADMIN);
+    operator.follow(RUN, AS_ADMIN);
     operator.follow("operate/upgrades.md", "kes status --check ready");
     operator
         .until_status(|status| status.contains("healthy") && status.matches(" yes ").count() == 3);
-    operator.follow("operate/upgrades.md", "kes cluster status");
+    operator.follow(RUN, "kes cluster status");
     operator.reader.assert_works("mkdir ../backups");
-    operator.follow("operate/upgrades.md", AS_ADMIN);
+    operator.follow(RUN, SAVE_BEFORE_UPGRADE);
 }
 
 /// Gives nodes 1 and 2 the data of node 3, which is the remedy after their disks were replaced with old copies.

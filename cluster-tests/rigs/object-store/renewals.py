@@ -162,7 +162,7 @@ def move() -> None:
     """The directory of a release is renewed without a change at clients, and then moves to P-256."""
     site = Site(has_ed25519=True)
     with site.under_load():
-        shell(commands(CERTIFICATES, "Renew certificates", 1))
+        shell(commands("guide/run.md", "Renew certificates", 1))
         site.deploy()
     site.assert_key_type("ED25519")
     site.restart_sidecar()
@@ -225,7 +225,7 @@ def node() -> None:
     site.assert_unreadable()
 
     until_printed("'What expires'", "kes diagnose")
-    shell(commands(CERTIFICATES, "Renew certificates", 1))
+    shell(commands("guide/run.md", "Renew certificates", 1))
     site.deploy()
     site.until_readable()
 

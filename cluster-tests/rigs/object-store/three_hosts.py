@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows "Move to three hosts" with a real MinIO, from the node of Getting started or from that of one machine.
+"""Follows "Move to three hosts" with a real MinIO, from the node of "Try it" or from that of one machine.
 
 Run it as root, through `scripts/testing/isolate.sh --loopback`.
 """
