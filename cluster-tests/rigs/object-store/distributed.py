@@ -20,14 +20,15 @@ from functools import partial
 from pathlib import Path
 
 import manual_pages
+import move
 from contents import BUCKETS, PASSWORD, Client, Facts, Version, assert_same, fill, is_healthy, markers_on_disks, new_marker
 from hosts import DEFAULTS, Host, Hosts
 from machines import OWN_ADDRESS, Cluster, Service, attempt, shell, succeeds, workspace
-from move import AT_KES, KES_URL, PAGES, OldKes, block, linked_commands, start_vault, until_complete
+from move import AT_KES, KES_URL, PAGES, SIDECAR_URL, OldKes
 from processes import repeat, wait_for
 from store import assert_readable
 
-SIDECAR_URL = "https://127.0.0.1:7370"
+PRODUCTION = "guide/production.md"
 ENCRYPTION = "x-amz-server-side-encryption"
 KEY_ID = f"{ENCRYPTION}-aws-kms-key-id"
 
@@ -39,6 +40,11 @@ def commands(title: str, number: int = 0, page: str = "deploy/minio.md", languag
     """Returns the blocks of a section, or the one with that number. The hosts have no user `kes`, and another path for its files."""
     text = manual_pages.commands(page, title, number, language)
     return re.sub(r"/etc/kes-access/\w+", f"{Path.cwd()}/host/access", text).replace(" -o kes -g kes", "")
+
+
+def sidecar_commands(title: str, number: int = 0) -> str:
+    """Returns commands of the sidecar's page, for MinIO."""
+    return commands(title, number, "deploy/sidecar.md").replace("store", "minio")
 
 
 class Site:
@@ -92,9 +98,9 @@ class Site:
         self.clients[0].put("versioned/encrypted", {ENCRYPTION: "aws:kms", KEY_ID: key})
         self.expected = self.clients[0].inventory()
 
-    def set_rules(self, default_key: str, before: str = "") -> None:
-        """Follows step 4. Then removes the rule of `no-rule`, which must reveal a server that runs without encryption."""
-        assert_readable(attempt(before + commands("4. Give each bucket an encryption rule")).stdout)
+    def set_rules(self, default_key: str, script: str = "") -> None:
+        """Adds the rules. Then removes the rule of `no-rule`, which must reveal a server that runs without encryption."""
+        assert_readable(attempt(script or commands("6. Check the result", 1, PRODUCTION)).stdout)
         shell("mc encrypt info store/no-rule; mc encrypt clear store/no-rule")
         for bucket in BUCKETS:
             rule = self.expected[Version(bucket, "", "encryption")]
@@ -103,8 +109,8 @@ class Site:
                 assert f">{default_key}<" in rule["xml"], rule
 
     def prepare_hosts(self) -> None:
-        """Follows steps 2 and 3 up to the restart, which drops the former settings of a key server."""
-        self.hosts.paste_on_each(commands("2. Start the sidecar"))
+        """Starts the sidecars, and replaces MinIO's former settings of a key server. They take effect at the next restart."""
+        self.hosts.paste_on_each(sidecar_commands("Start the sidecar"))
         self.hosts.configure(*new_settings())
 
     def paste(self, script: str) -> None:
@@ -112,6 +118,11 @@ class Site:
         unit = self.hosts.all[0].unit
         self.hosts.paste(script.replace("UNIT", unit))
         assert all(host.unit == unit for host in self.hosts.all), "the commands have started another unit"
+
+    def paste_on_all(self, script: str) -> None:
+        """Runs commands of the guide on all hosts at the same time. The guide calls the unit `minio`."""
+        script = re.sub(r"(?<= )minio\b", "UNIT", script)
+        self.paste("\n".join(host.command(script) for host in self.hosts.all))
 
     def go_back(self, endpoint: str) -> None:
         """Follows a way back to the former settings. A server on which the line in /etc/default/minio was forgotten must exit."""
@@ -136,13 +147,13 @@ class Site:
         assert self.endpoints() == [endpoint] * 4
 
     def protect(self, default_key: str) -> None:
-        shell(commands("5. Check the backup"))
+        shell("kes cluster snapshot ls")
         assert not succeeds(f"kes key rm {default_key}"), "the default key is not protected"
 
 
-def new_settings() -> tuple[str, str]:
-    """Returns the line of step 3 for /etc/default/minio, and its drop-in."""
-    return commands("3. Start MinIO", language="properties"), commands("3. Start MinIO", language="ini")
+def new_settings(page: str = PRODUCTION, title: str = "On each MinIO host") -> tuple[str, str]:
+    """Returns the guide's line for /etc/default/minio, and its drop-in."""
+    return commands(title, page=page, language="properties"), commands(title, page=page, language="ini")
 
 
 def starts_again(host: Host) -> bool:
@@ -158,10 +169,10 @@ def has_access(user: Client) -> bool:
 
 
 def set_up() -> Site:
-    """Follows "MinIO in production" with a store that has never encrypted."""
+    """Connects a store that has never encrypted. `rigs/ansible/check.sh` runs the guide's commands that need ssh and Ansible."""
     site = Site()
     site.cluster = Cluster()
-    shell(commands("1. Grant access"))
+    shell(commands("3. Create the key and grant access", page=PRODUCTION))
     site.prepare_hosts()
     site.restart()
     site.check()
@@ -171,10 +182,9 @@ def set_up() -> Site:
     site.set_rules("minio-default")
     site.protect("minio-default")
 
-    diagnosis = attempt(commands("6. Check the store")).stdout
+    diagnosis = attempt("kes diagnose --store store").stdout
     assert_readable(diagnosis)
-    [announced] = re.findall(r"`note`, with `(.*?) …`", (PAGES / "deploy/minio.md").read_text())
-    assert re.search(f"^note .*{announced}", diagnosis, re.MULTILINE), diagnosis
+    assert re.search("^note .*plain text in", diagnosis, re.MULTILINE), diagnosis
     return site
 
 
@@ -199,51 +209,60 @@ def from_static_key() -> Site:
     return site
 
 
+def switch_from_kes(site: Site, old_kes: OldKes) -> None:
+    """Follows the part of step 3 of "Move in from MinIO KES" that changes MinIO's hosts."""
+    title = "3. Switch MinIO to the cluster"
+    site.hosts.paste_on_each(commands(title, 3, move.GUIDE))
+    site.hosts.configure(*new_settings(move.GUIDE, title))
+
+    print("   the checks reveal a restart that has kept the former variables", flush=True)
+    starts = {host: host.minio.log.read_text().count("API: ") for host in site.hosts.all}
+    shell("mc admin service restart --json store")
+    wait_for("the servers to restart", lambda: all(host.minio.log.read_text().count("API: ") > count for host, count in starts.items()))
+    site.hosts.until_serving()
+    assert site.endpoints() == [KES_URL] * 4
+    move.assert_uses(KES_URL)
+
+    site.paste_on_all(commands(title, 4, move.GUIDE))
+    move.assert_uses(SIDECAR_URL)
+    assert site.endpoints() == [SIDECAR_URL] * 4
+    old_kes.stop()
+
+
 def move_keys_into_cluster() -> None:
-    shell(block("sed -i '/^cluster:"))
-    until_complete()
-    shell(block("kes cluster migrate cut-over") + block("kes cluster snapshot save"))
+    shell(move.block("sed -i '/^cluster:"))
+    move.cut_over()
 
 
 def return_to_kes(site: Site, old_kes: OldKes) -> None:
     """Goes back from the cut-over. Vault must keep its copy of a key that the cluster has deleted."""
-    shell("kes key rm minio-default; kes key create minio-later")
+    shell("kes key rm minio-unused; kes key create minio-later")
     site.uploads["no-rule/later"] = site.clients[0].put("no-rule/later", {ENCRYPTION: "aws:kms", KEY_ID: "minio-later"})
 
-    [prefix] = re.findall(r"`prefix`, such as `(.*?)`", (PAGES / "deploy/from-kes-and-vault.md").read_text())
-    shell(f"sed -i 's,prefix: kes$,prefix: {prefix},' old.yml kes-cluster/*/config.yml")
-    shell(block("ansible-playbook") + block("kes cluster migrate to-keystore"))
-    until_complete()
-    shell(block("kes cluster migrate cut-over") + block("kes cluster migrate roll-back").partition("\n")[2])
-    Path("moved-keys.txt").rename("first-moved-keys.txt")
-    shell("vault kv get kv/kes/minio-default")
+    [prefix] = re.findall(r"prefix, such as `(.*?)`", (PAGES / "operate/migration.md").read_text())
+    shell(f"sed -i 's,prefix: kes$,prefix: {prefix},' old.yml kes-cluster/*/config.yml; kes reload")
+    move.migrate_back()
+    shell("vault kv get kv/kes/minio-unused")
 
     old_kes.start()
     site.go_back(KES_URL)
 
 
 def from_kes() -> Site:
-    """Follows "From KES and Vault to three nodes". A single Keswick server stands in for MinIO KES."""
-    vault = start_vault()
+    """Follows "Move in from MinIO KES". A single Keswick server stands in for MinIO KES."""
+    vault = move.start_vault()
     old_kes = OldKes()
-    shell(AT_KES + "kes key create minio-own")
+    # The key that is removed later must not have the name of a default key, because `kes diagnose` rightly warns of such a removal.
+    shell(AT_KES + "kes key create minio-own minio-unused")
     site = Site(Path("old.env").read_text().replace("old.crt", f"{Path.cwd()}/old.crt") + "MINIO_KMS_AUTO_ENCRYPTION=on")
     site.give_own_rules("minio-own")
 
-    site.set_rules("minio-key", before=AT_KES)
-    shell(AT_KES + block("kes key ls"))
-    site.cluster = Cluster(init=block("kes init"))
-    shell(block(". kes-cluster/admin.env"))
-    shell(commands("3. Switch MinIO to the cluster", page="deploy/from-kes-and-vault.md"))
-    site.prepare_hosts()
-
-    print("   the check reveals a restart that has kept the former variables", flush=True)
-    shell("mc admin service restart --json store")
-    wait_for("the servers to restart", lambda: all(host.minio.log.read_text().count("API: ") > 1 for host in site.hosts.all))
-    site.hosts.until_serving()
-    assert site.endpoints() == [KES_URL] * 4
-    site.restart()
-    old_kes.stop()
+    shell(AT_KES + move.block("kes key ls"))
+    site.cluster = Cluster(init=move.block("kes init"))
+    move.compare_with_kes()
+    site.set_rules("minio-key", move.block("kes diagnose --store store --add-rules"))
+    shell(commands("3. Switch MinIO to the cluster", 2, move.GUIDE))
+    switch_from_kes(site, old_kes)
     site.check()
 
     print("   the keys move into the cluster, and all steps are undone", flush=True)
@@ -255,10 +274,7 @@ def from_kes() -> Site:
     site.restart()
     old_kes.stop()
     move_keys_into_cluster()
-    shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
-    shell(block("ansible-playbook"))
-    vault.kill()
-    assert_readable(attempt(linked_commands("6. Retire Vault")).stdout)
+    move.disconnect(vault)
 
     # Restart all programs, so that no key comes from a cache.
     for machine in site.cluster.machines:
@@ -328,28 +344,25 @@ def old_objects(site: Site) -> None:
 
 def rotation(site: Site) -> None:
     for key in ("minio-default", "minio-own"):
-        shell(commands("Rotate a key", page="use/keys.md").replace("my-key", key))
+        shell(commands("Rotate a key", page="guide/keys.md").replace("my-key", key))
     site.check()
     site.restart()
 
 
 def api_key(site: Site) -> None:
-    def step(title: str, number: int = 0) -> str:
-        return commands(title, number, "deploy/sidecar.md").replace("store", "minio")
-
     former = shell("kes identity of minio-access/apikey").strip()
-    shell(step("Replace the API key", 1))
-    site.hosts.paste_on_each(step("Start the sidecar"))
+    shell(sidecar_commands("Replace the API key", 1))
+    site.hosts.paste_on_each(sidecar_commands("Start the sidecar"))
     site.check()
 
     site.restart()
-    shell(step("Replace the API key", 2))
+    shell(sidecar_commands("Replace the API key", 2))
     assert former not in shell("kes identity ls"), "the former identity still has access"
 
 
 def dead_sidecar(site: Site) -> None:
     """Checks that the health check of the manual fails on a host without its sidecar, and on no other host."""
-    [check] = re.findall(r"must check `/minio/health/(\w+)`", (PAGES / "deploy/minio.md").read_text())
+    [check] = re.findall(r"must check `/minio/health/(\w+)`", (PAGES / PRODUCTION).read_text())
     *others, victim = site.hosts.all
     victim.sidecar.stop()
     assert not is_healthy(victim.address, check)
@@ -425,7 +438,7 @@ def questions(site: Site) -> None:
         return client.get(name).headers["etag"].strip('"') == md5
 
     assert not has_md5_etag("md5/without-rule")
-    shell(commands("Before you turn on encryption", page="connect/object-stores.md").replace("BUCKET", "md5"))
+    shell(commands("Before you turn on encryption").replace("BUCKET", "md5"))
     site.set_rules("minio-default")
     assert has_md5_etag("md5/with-rule")
 
@@ -456,7 +469,7 @@ def questions(site: Site) -> None:
 
 def restore(site: Site) -> None:
     """Loses all nodes, and restores a scheduled snapshot that is older than MinIO's API key."""
-    script = commands("5. Check the backup").strip() + " --json"
+    script = "kes cluster snapshot ls --json"
     wait_for("a backup of all keys", lambda: re.search(r'without_verified_backup": *0', attempt(script).stdout), seconds=300)
     shell("kes backup backup")
     api_key(site)
@@ -465,19 +478,18 @@ def restore(site: Site) -> None:
         machine.power_off()
     shell("find kes-cluster -name '*.snapshot' -delete; rm -r kes-cluster/*/data; mkdir kept; mv kes-cluster kept")
 
-    def block(number: int) -> str:
-        text = commands("Restore a snapshot", number, "operate/restore.md")
+    def block(title: str, number: int = 0) -> str:
+        text = commands(title, number, "guide/restore.md")
         return re.sub(r"/mnt/safe/[0-9-]+", "kept", text).replace("/mnt/backup", "backup")
 
     # The blocks that are left out need hosts with Ansible. `rigs/ansible/check.sh` runs them.
-    site.paste(block(1))
-    shell(block(3))
+    site.paste_on_all(block("1. Stop the old cluster and its clients"))
+    shell(block("3. Write the files of the nodes"))
     site.cluster.boot()
-    shell("kes cluster snapshot restore backup\n" + block(5))
-    site.paste(block(6))
-    assert_readable(attempt(block(7)).stdout)
-
+    shell("kes cluster snapshot restore backup\n" + block("5. Check keys and access"))
     shell(commands("After a repair, restart MinIO", 1))
+    site.paste_on_all(block("6. Start MinIO", 1))
+    assert_readable(attempt(block("6. Start MinIO", 2)).stdout)
     assert_readable(attempt(commands("After a repair, restart MinIO", 2)).stdout)
 
 

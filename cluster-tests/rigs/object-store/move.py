@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows "From KES and Vault to three nodes" under load: to the cut-over, all the way back, and then to the end.
+"""Follows "Move in from MinIO KES" under load: to the cut-over, all the way back, and then to the end.
 
 A single Keswick server stands in for MinIO KES. This script starts and reloads the programs instead of Ansible and systemd.
 Run it as root, through `scripts/testing/isolate.sh --loopback`.
@@ -12,30 +12,36 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import manual_pages
 from machines import OWN_ADDRESS, Cluster, Service, attempt, shell, succeeds, workspace
 from processes import wait_for
 from store import AT_SIDECAR, Load, Store, assert_readable, request
 
 PAGES = Path(__file__).resolve().parents[3] / "src/docs"
+GUIDE = "guide/from-minio-kes.md"
 VAULT_URL = f"http://{OWN_ADDRESS}:8200"
 KES_URL = f"https://{OWN_ADDRESS}:7373"
+SIDECAR_URL = "https://127.0.0.1:7370"
 AT_KES = f"export KES_SERVER={KES_URL} KES_CA_FILE=old.crt KES_API_KEY=$(cat old-admin.apikey)\n"
 
 
-def block(start: str, page: str = "deploy/from-kes-and-vault.md") -> str:
-    """Returns the first code block of a page that begins with `start`, with the names of this test."""
-    blocks: list[str] = re.findall(r"^```\w+\n(.*?)^```", (PAGES / page).read_text(), re.DOTALL | re.MULTILINE)
-    text = next(text for text in blocks if text.startswith(start))
+def with_test_names(text: str) -> str:
+    """Returns commands of the manual with the addresses and paths of this test, and with a reload instead of the playbook."""
     text = re.sub(r"node(\d)\.example\.org", r"10.77.0.\1", text)
     text = re.sub(r"ansible-playbook .*", "kes reload", text)
     return text.replace("https://vault.example.org:8200", VAULT_URL).replace("/etc/kes-access/minio", "$PWD/minio-access")
 
 
-def linked_commands(title: str) -> str:
-    """Returns the commands of the steps of deploy/minio.md to which a section of the page links."""
-    section = (PAGES / "deploy/from-kes-and-vault.md").read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
-    steps = dict(re.findall(r"^## (\d)\. .*?^```\w+\n(.*?)^```", (PAGES / "deploy/minio.md").read_text(), re.DOTALL | re.MULTILINE))
-    return "".join(steps[number] for number in re.findall(r"\(minio\.md#(\d)-", section))
+def block(start: str, page: str = GUIDE) -> str:
+    """Returns the first code block of a page that begins with `start`, with the names of this test."""
+    blocks: list[str] = re.findall(r"^ *```\w+\n *(.*?)^ *```", (PAGES / page).read_text(), re.DOTALL | re.MULTILINE)
+    return with_test_names(next(text for text in blocks if text.startswith(start)))
+
+
+def inline_command(start: str) -> str:
+    """Returns the command in the guide's prose that begins with `start`."""
+    [command] = re.findall(f"`({start}.*?)`", (PAGES / GUIDE).read_text())
+    return str(command)
 
 
 def start_vault() -> Service:
@@ -56,6 +62,49 @@ def until_complete() -> None:
     wait_for("the migration", lambda: re.search(r"\bcomplete\b", attempt(script).stdout))
 
 
+def compare_with_kes() -> None:
+    """Runs the comparison at the end of step 2."""
+    decrypted, saved = re.findall(r'"plaintext": ?"(.*?)"', shell(block(". kes-cluster/admin.env")))
+    assert decrypted == saved, "the cluster has another key"
+
+
+def assert_uses(endpoint: str) -> str:
+    """Runs the check after MinIO's restart, which must name this key server. Returns its output."""
+    diagnosis = attempt(block("mc ready store")).stdout
+    assert_readable(diagnosis)
+    assert re.findall("MinIO uses the key server at (.*)", diagnosis) == [endpoint], diagnosis
+    return diagnosis
+
+
+def cut_over() -> None:
+    until_complete()
+    shell(block("kes cluster migrate cut-over"))
+    assert "minio-key" in Path("moved-keys.txt").read_text().split()
+    shell("kes cluster snapshot save moved-$(date +%s).snapshot")
+
+
+def migrate_back() -> None:
+    """Undoes the cut-over, and the rest of step 4."""
+    Path("moved-keys.txt").rename("first-moved-keys.txt")
+    shell("kes cluster migrate to-keystore")
+    until_complete()
+    shell(block("kes cluster migrate cut-over", "operate/migration.md"))
+    shell("sed -i '/^  migrate: true/d' kes-cluster/*/config.yml; kes reload")
+
+
+def disconnect(vault: Service) -> None:
+    """Follows step 5. Vault is gone before the checks."""
+    shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
+    deploy, grant, check = manual_pages.commands(GUIDE, "5. Disconnect Vault").splitlines()
+    shell(with_test_names(deploy))
+    vault.kill()
+
+    shell(grant)
+    diagnosis = attempt(check).stdout
+    assert_readable(diagnosis)
+    assert "not protected" not in diagnosis and not succeeds("kes key rm --yes minio-key"), "the default key is not protected"
+
+
 class OldKes(Service):
     """The server that the cluster replaces. MinIO's settings for it are in `old.env`."""
 
@@ -72,7 +121,7 @@ class OldKes(Service):
             printf 'export MINIO_KMS_KES_%s\\n' ENDPOINT={KES_URL} CAPATH=old.crt KEY_NAME=minio-key \\
                 "API_KEY=$(cat old-minio.apikey)" >old.env""")
         self.start()
-        shell(AT_KES + "kes key create minio-key minio-default")
+        shell(AT_KES + "kes key create minio-key")
 
     def start(self) -> None:
         self.run("exec kes server --config old.yml")
@@ -83,6 +132,7 @@ class Move:
     def __init__(self) -> None:
         self.vault = start_vault()
         self.old_kes = OldKes()
+        shell(AT_KES + "kes key create minio-default")
         self.sidecar = Service("sidecar")
         self.store = Store(settings="old.env")
         self.requests = 0
@@ -111,30 +161,28 @@ class Move:
         """Encrypts the next objects of the bucket `rule` with a new key, which all later steps must preserve."""
         shell(f"kes key create {name}; mc encrypt set sse-kms {name} store/rule")
 
-    def restart_minio(self, settings: str) -> None:
+    def restart_minio(self, settings: str, endpoint: str) -> None:
         self.store.settings = settings
         assert self.store.restart(), "MinIO has exited"
-        status = attempt(("" if Path("kes-cluster").exists() else AT_KES) + block("mc ready store", "deploy/minio.md")).stdout
-        assert "minio-key" in status, status
-        assert_readable(status)
+        assert "minio-key" in assert_uses(endpoint)
         self.store.check()
 
     def set_rules(self) -> None:
         """Follows the step that gives each bucket a rule. Then removes that of `auto`, which must show a start without encryption."""
-        assert_readable(attempt(AT_KES + linked_commands("1. Prepare")).stdout)
+        assert_readable(attempt(block("kes diagnose --store store --add-rules")).stdout)
         assert "minio-key" in shell("mc encrypt info store/auto"), "a bucket has no rule"
         assert "minio-default" in shell("mc encrypt info store/rule"), "a bucket's own rule was replaced"
         shell("mc encrypt clear store/auto")
 
     def start_cluster(self) -> Cluster:
         with self.step("1 and 2: start the cluster"):
-            self.set_rules()
             shell(AT_KES + block("kes key ls"))
+            assert not Path("errors.txt").read_text()
             cluster = Cluster(init=block("kes init"))
-            *_, decrypted, saved = shell(block(". kes-cluster/admin.env")).splitlines()
-            assert decrypted == saved, "the cluster has another key"
+            compare_with_kes()
 
-        with self.step("3: grant access"):
+        with self.step("3: set the rules, and grant access"):
+            self.set_rules()
             shell(block("kes access grant"))
             Path("new.env").write_text("set -a; . minio-access/service.env\n")
             self.sidecar.run("exec kes sidecar minio-access")
@@ -142,48 +190,38 @@ class Move:
         return cluster
 
     def switch_minio(self) -> None:
-        self.restart_minio("new.env")
+        self.restart_minio("new.env", SIDECAR_URL)
         self.old_kes.stop()
 
     def migrate(self, cancel_first: bool) -> None:
-        with self.step("4 and 5: copy the keys, and cut over"):
+        with self.step("4: copy the keys, and cut over"):
             start = block("sed -i '/^cluster:")
             shell(start)
             if cancel_first:
                 self.use_new_key("minio-during-migration")
-                # Keep `cluster.migrate` set, because each reload takes seconds. `return_to_kes` runs the rest of this block.
-                shell(block("kes cluster migrate roll-back").partition("&&")[0])
+                # Keep `cluster.migrate` set, because each reload takes seconds. `migrate_back` removes it.
+                shell(inline_command("kes cluster migrate roll-back"))
                 self.store.check()
                 shell(start.splitlines()[-1])
-
-            until_complete()
-            shell(block("kes cluster migrate cut-over") + block("kes cluster snapshot save"))
+            cut_over()
 
     def return_to_kes(self) -> None:
-        with self.step("the way back from 5"):
+        with self.step("the way back from the cut-over"):
             self.use_new_key("minio-after-cut-over")
-            shell(block("kes cluster migrate to-keystore"))
-            until_complete()
-            shell(block("kes cluster migrate cut-over"))
-            shell(block("kes cluster migrate roll-back").partition("\n")[2])
-            Path("moved-keys.txt").rename("first-moved-keys.txt")
+            migrate_back()
 
         self.old_kes.start()
-        self.restart_minio("old.env")
+        self.restart_minio("old.env", KES_URL)
 
     def retire_vault(self, cluster: Cluster) -> None:
-        with self.step("6: retire Vault"):
-            shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
-            shell(block("ansible-playbook"))
-            self.vault.kill()
-            assert_readable(attempt(linked_commands("6. Retire Vault")).stdout)
-            assert not succeeds("kes key rm minio-key"), "the default key is not protected"
+        with self.step("5: disconnect Vault"):
+            disconnect(self.vault)
 
         # Restart all programs, so that no key comes from a cache.
         for machine in cluster.machines:
             machine.restart()
             machine.until_ready()
-        self.restart_minio("new.env")
+        self.restart_minio("new.env", SIDECAR_URL)
 
 
 def main() -> None:

@@ -4,9 +4,15 @@
 #     cluster-tests/rigs/packages/beside-kes.sh KES PREVIOUS-KES [JOB]...
 #
 # All paths are absolute. Without a JOB, all of them run. PREVIOUS-KES is the program of the previous release.
-# In /usr/local/bin, it also stands in for MinIO KES.
+# In /usr/local/bin, it also stands in for MinIO KES. The job `guide` is from-kes.sh, which has its own hosts.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
+if [ -z "${KES_ISOLATED:-}" ] && [[ $# == 2 || " ${*:3} " == *' guide '* ]]; then
+    . cluster-tests/rigs/object-store/install.sh
+    . cluster-tests/rigs/keystores/servers.sh
+    cluster-tests/rigs/packages/from-kes.sh "$1" "$minio" "$mc" "$KES_TEST_OPENBAO"
+    [ "${*:3}" != guide ] || exit 0
+fi
 . cluster-tests/rigs/common/manual-blocks.sh
 . cluster-tests/rigs/compatibility/releases.sh
 . cluster-tests/rigs/ansible/hosts.sh
@@ -165,10 +171,10 @@ beside() {
 
     step "the documented sidecar works, and the first start stops"
     rm -rf minio-access
-    bash -e <(commands "$docs/deploy/minio.md" "1. Grant access") >/dev/null
+    bash -e <(commands "$docs/guide/production.md" "3. Create the key and grant access") >/dev/null
     cp -R minio-access "$disk/root"
-    keeps_service follow deploy/minio.md "2. Start the sidecar"
-    retry 60 as_minio key create minio-default
+    keeps_service follow guide/from-minio-kes.md "3. Switch MinIO to the cluster" sh 3
+    retry 60 as_minio key dek minio-default
     keeps_service rejects '/etc/kes/config.yml' first_start
 
     step "upgrade, reboot, removal, reboot"
@@ -387,6 +393,7 @@ playbooks() {
 }
 
 for job in "${chosen[@]}"; do
+    [ "$job" != guide ] || continue
     for format in deb rpm; do
         [[ $format = deb || $job != @(archive|playbooks) ]] || continue
         step "$job, with the .$format package"

@@ -44,9 +44,10 @@ check() {
     journalctl -u kes | grep -iE 'denied|not permitted|read-only' && fail "the sandbox is in its way"
 
     step "the documented sidecar"
-    for title in "1. Grant access" "2. Start the sidecar"; do commands minio.md "$title"; done >sidecar.sh
+    commands production.md "3. Create the key and grant access" >sidecar.sh
+    commands from-minio-kes.md "3. Switch MinIO to the cluster" sh 3 >>sidecar.sh
     bash -euxo pipefail sidecar.sh
-    retry 10 as_minio key create minio-default
+    retry 10 as_minio key dek minio-default
     sidecar=$(systemctl show -P MainPID kes-sidecar@minio)
 
     step "reload, restart, upgrade"
