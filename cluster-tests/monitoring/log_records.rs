@@ -11,7 +11,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// Parses a log line and checks it against the schema in `operate/monitoring.md`.
+/// Parses a log line and checks it against the schema in `reference/logs-and-spans.md`.
 fn check_schema(line: &str) -> Value {
     let record: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
     for name in ["time", "level", "msg", "module"] {

@@ -25,7 +25,8 @@ pub(super) fn render(description: &Value) -> String {
     page.add(format!("{GENERATED_NOTICE}\n# HTTP API"));
     page.add(text(&description["info"]["description"]));
     page.add(
-        "[Applications](../use/applications.md) has examples in curl, Python and Go. To generate a client, use the \
+        "The manual has examples in [curl](../guide/access.md) and \
+         [Python](../use/applications.md). To generate a client, use the \
          OpenAPI 3.1 description `proto/openapi/kes.json` of the repository.",
     );
 

@@ -1,4 +1,4 @@
-# Makes the hosts equal to a directory of `kes init --hosts`. See deploy/cluster.md in the manual.
+# Makes the hosts equal to a directory of `kes init --hosts`. See guide/production.md and deploy/cluster.md in the manual.
 #
 #     ansible-playbook -i kes-cluster/inventory.yml deploy.yml [-e kes_package=FILE] [-e kes_replace=NAME] [--check]
 ---

@@ -1,5 +1,5 @@
 # Installs the hosts, and restores the snapshot that `kes init --snapshot` has checked. After a failure, repeat the same
-# command. See operate/restore.md in the manual.
+# command. See guide/restore.md in the manual.
 #
 #     ansible-playbook -i kes-cluster/inventory.yml restore.yml -e kes_package=FILE
 ---

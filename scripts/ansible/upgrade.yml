@@ -1,4 +1,4 @@
-# Installs another release on one node after the other. See operate/upgrades.md in the manual.
+# Installs another release on one node after the other. See guide/run.md in the manual.
 #
 #     ansible-playbook -i kes-cluster/inventory.yml upgrade.yml -e kes_package=FILE
 ---

@@ -40,7 +40,7 @@ keystore:
 #    masterKeyPath: /etc/kes/master.key
 #    masterKeyCipher: AES256
 
-# A cluster, in place of `keystore`: /usr/share/doc/keswick/deploy/cluster.md
+# A cluster, in place of `keystore`: /usr/share/doc/keswick/guide/production.md
 #cluster:
 #  name: node1
 #  path: /var/lib/kes/data

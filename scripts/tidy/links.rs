@@ -118,7 +118,7 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
     let text = regex(r"\\\n *|\n *(//[/!]?|#) ").replace_all(&text, " ");
     let text = regex(" +").replace_all(&text, " ");
 
-    let quoted = r#"['"]([A-Z][^'"\n]*)['"]"#;
+    let quoted = r#"['"]([A-Z0-9][^'"\n]*)['"]"#;
     let reference =
         format!(r"(?:{quoted}(?: and {quoted})? in `?)?([\w./:$-]*\w\.md)\b(?:#([\w-]+))?");
 

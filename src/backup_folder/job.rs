@@ -144,7 +144,7 @@ impl<'a> Job<'a> {
         if listing.is_unused {
             return Err(incomplete(
                 "the cluster is empty, and has never stored anything. If it has lost its data, \
-                 see operate/restore.md",
+                 see guide/restore.md",
             ));
         }
 

@@ -86,7 +86,7 @@ pub enum KeyLocationMismatch {
     #[error(
         "the cluster stores its keys itself, but this node is configured with an external \
          keystore; remove `keystore` from its configuration. If a new cluster without keys was \
-         meant to use that keystore, see deploy/from-kes-and-vault.md"
+         meant to use that keystore, see guide/from-minio-kes.md"
     )]
     InCluster,
     /// The keys are in an external keystore, but this node has none configured.

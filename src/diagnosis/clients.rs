@@ -134,11 +134,11 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         }
         Kind::RemovedKey => {
             "restore the key if the client still needs it, in an external keystore with its own \
-             tools, and then restart object stores; see use/keys.md"
+             tools, and then restart object stores; see guide/keys.md"
         }
         Kind::DisabledKey => {
             "enable the key or version if the client still needs it, and then restart object \
-             stores; see use/keys.md"
+             stores; see guide/keys.md"
         }
         Kind::BadCiphertext if problem.version.is_some() => {
             "do not rotate the key; get the version back from a newer snapshot or a removed key, \

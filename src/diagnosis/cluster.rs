@@ -180,7 +180,7 @@ fn unprotected_default_keys(observations: &Observations<'_>) -> Option<Finding> 
     let stores = observations.unprotected_object_stores.join(", ");
     let message =
         format!("object stores whose default key can be removed, or created again: {stores}");
-    let action = "run 'kes access grant NAME'; see deploy/minio.md";
+    let action = "run 'kes access grant NAME'";
     (!stores.is_empty()).then(|| Finding::new(Note, "default_key_unprotected", message, action))
 }
 
@@ -328,7 +328,7 @@ fn releases(observations: &Observations<'_>) -> Option<Finding> {
         });
 
     let message = format!("the releases differ: {}", describe_difference(versions)?);
-    let action = "see operate/upgrades.md";
+    let action = "see 'Upgrade' in guide/run.md";
     Some(Finding::new(Note, "releases_differ", message, action))
 }
 
@@ -357,7 +357,10 @@ fn feature_level(observations: &Observations<'_>) -> Option<Finding> {
             "when all members are updated and no downgrade is planned, run 'kes cluster upgrade'",
         )
     } else {
-        (Warning, "update these members; see operate/upgrades.md")
+        (
+            Warning,
+            "update these members; see 'Upgrade' in guide/run.md",
+        )
     };
     let message = format!(
         "the cluster has feature level {level}, and cannot use the features of level {newest} yet"

@@ -266,7 +266,7 @@ fn unreachable_member(
         AbsenceCause::Stopped => return Some(stopped_member(member)),
         AbsenceCause::Other => {
             "check the machine and the network; if the node runs, include its address in --server. \
-             If the machine is lost, see 'Replace a member' in operate/members.md"
+             If the machine is lost, see 'Replace a node' in guide/run.md"
         }
     };
 
@@ -356,7 +356,7 @@ fn stopped_member(member: &SurveyedMember) -> Finding {
         member.address
     );
     let action = "start the node; if it exits, read its log and check 'kes --version' there. If \
-                  its disk is lost, see 'Replace a member' in operate/members.md";
+                  its disk is lost, see 'Replace a node' in guide/run.md";
     Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
 }
 

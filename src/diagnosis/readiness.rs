@@ -301,7 +301,7 @@ fn further_facts(facts: &MemberFacts, phase: Option<Phase>) -> Vec<String> {
 /// Returns the texts for a node in `phase`, or `None` if the phase has no texts of its own.
 fn standard_advice(phase: Phase) -> Option<Advice<'static>> {
     const RECONNECT: &str = "start the other members, or repair the network; see 'Without a \
-                             quorum' in deploy/cluster.md";
+                             quorum' in repair/outages.md";
     Some(match phase {
         Phase::Draining => Advice {
             code: "stopping",
@@ -316,7 +316,7 @@ fn standard_advice(phase: Phase) -> Option<Advice<'static>> {
         Phase::Restoring => Advice {
             code: "restoring",
             message: "serves nothing while a snapshot is being restored",
-            action: "wait, or repeat an interrupted restore; see operate/restore.md",
+            action: "wait, or repeat an interrupted restore; see guide/restore.md",
         },
         Phase::Outdated => Advice {
             code: "outdated",

@@ -230,7 +230,7 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
             );
             let action = "stop the clients. If the nodes have started without their volumes, mount \
                           those. Otherwise restore or merge the file, or move that cluster's \
-                          snapshots away; see operate/backup.md";
+                          snapshots away; see operate/restore.md";
             findings.push(
                 Finding::new(Critical, "snapshot_of_predecessor", message, action).on([name]),
             );
@@ -346,8 +346,8 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
     } else if job == Some(BackupJobStatus::default()) {
         (
             Note,
-            "the snapshots would be lost with the members; see 'Set up the backup' in \
-             operate/backup.md",
+            "the snapshots would be lost with the members; see '4. Set up the backup' in \
+             guide/production.md",
         )
     } else if job.is_some_and(|job| job.unconfirmed_age.is_some()) {
         (

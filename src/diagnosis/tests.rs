@@ -315,7 +315,7 @@ fn a_missing_backup_and_a_failed_voter_are_not_routine() {
     assert_eq!(codes(&shown(Some(healthy("c")))), [(Note, "snapshot_age")]);
 
     let findings = shown(None);
-    assert!(findings[0].action.contains("Replace a member"));
+    assert!(findings[0].action.contains("Replace a node"));
     assert!(codes(&findings).contains(&(Note, "failure_tolerance")));
 }
 

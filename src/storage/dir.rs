@@ -64,9 +64,7 @@ const SMALL_FILE_BYTES_MAX: u64 = 4096;
 
 /// Advice in error messages on how to recover a node whose data directory is unusable.
 pub(crate) const RECOVERY_ADVICE: &str = "move the data directory away and start the node with an \
-                                          empty one; then remove the old member from the cluster \
-                                          and add the node as a new member, which the cluster \
-                                          brings up to date";
+                                          empty one; then run 'kes cluster replace NAME'";
 
 /// Reason why a data directory can't be used.
 #[derive(Debug, thiserror::Error)]

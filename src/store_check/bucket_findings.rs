@@ -178,7 +178,7 @@ fn check_read_objects(report: &StoreReport, bucket: &BucketScan) -> Outcome {
             describe_share(&bucket.unreplicated)
         );
         let action = "check that the target runs, and has a key server with a key of the same \
-                      name; see 'Before you turn on encryption' in connect/object-stores.md";
+                      name; see 'Before you turn on encryption' in deploy/minio.md";
         let finding = Finding::new(Warning, "replication_failed", message, action);
         with_examples(&bucket.unreplicated, Outcome::failed(finding))
     });

@@ -259,7 +259,7 @@ pub(crate) fn repair_of_version(name: &str, version: &KeyVersionDescription) -> 
         )),
         KeyState::Erased => Some(format!(
             "version {number} was purged, which no merge undoes. Keep an earlier snapshot, and \
-             restore it into a separate cluster; see operate/restore.md"
+             restore it into a separate cluster; see 'Rehearse a restore' in operate/restore.md"
         )),
         _ => None,
     }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the object store from src/docs/connect/object-stores.md against a three-node cluster.
+# Tests MinIO against a three-node cluster.
 # Usage: cluster-tests/rigs/object-store/failures.sh KES MINIO MC
 #
 # Runs the commands of that page (create an encrypted bucket, put, stat, get) without containers. Reads the object while

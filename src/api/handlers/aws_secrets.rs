@@ -42,7 +42,7 @@ pub(crate) async fn change(
     if expected.is_some_and(|name| name != clients_key.as_str()) {
         return Err(KeyError::refused(format!(
             "this server can only change the secrets of its own 'aws_kms.clients_key', '{}'; for \
-             the key of an edge server, see 'In front of a central server' in connect/aws-kms.md",
+             the key of an edge server, see reference/edge-servers.md",
             clients_key.as_str()
         ))
         .into());

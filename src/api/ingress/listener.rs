@@ -361,7 +361,7 @@ fn handshake_error(error: &io::Error) -> String {
         }
         Some(error) if is_about_key_type(error) => format!(
             "tls: {error}: the client may not support the key type of this server's certificate, \
-             such as Ed25519; see 'Move to P-256' in operate/certificates.md"
+             such as Ed25519; see 'Replace the authority' in operate/certificates.md"
         ),
         Some(error) => format!("tls: {}", cause_text(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),

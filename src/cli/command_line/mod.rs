@@ -55,7 +55,7 @@ Environment:
     KES_CA_FILE  Certificates of the servers or their CA; those of the system by default
 
 MINIO_KES_SERVER and MINIO_KES_API_KEY take precedence. Packages install the manual in
-/usr/share/doc/keswick; begin with start/getting-started.md.
+/usr/share/doc/keswick; begin with guide/why.md.
 
 Examples:
     $ kes init --audit

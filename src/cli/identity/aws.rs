@@ -119,7 +119,7 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
     let response = mention_if_api_is_off(&client, args, response).await?;
     print_stderr(
         "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 \
-         or newer; see connect/aws-kms.md\n",
+         or newer; see reference/edge-servers.md\n",
     );
 
     if args.json {

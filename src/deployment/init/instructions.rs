@@ -1,4 +1,4 @@
-//! The next steps that `kes init` tells the operator. They are those of deploy/cluster.md.
+//! The next steps that `kes init` tells the operator. They are those of guide/production.md.
 
 use keswick_base::text::quoting::shell_word;
 

@@ -140,7 +140,6 @@ fn check_host_of_unknown_cluster(
     let name = &host.name;
     Err(refused(&format!(
         "{name} gets no secrets while it is unknown whether it is a member: {reason}. Start and \
-         unseal the nodes that have their data. Only if that data is lost, see 'Restore a \
-         snapshot' in operate/restore.md"
+         unseal the nodes that have their data. Only if that data is lost, see guide/restore.md"
     )))
 }

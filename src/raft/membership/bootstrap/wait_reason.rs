@@ -64,7 +64,8 @@ pub(crate) enum BootstrapWaitReason {
          cluster already (or a former data directory there does); mount the volumes, and restart \
          the nodes. If `kes cluster add` or `kes cluster site rejoin` was interrupted, repeat it. \
          Only if the data of all nodes is lost: found an empty cluster with `kes cluster \
-         bootstrap`, as described in 'Restore a snapshot' in operate/restore.md"
+         bootstrap`, as described in 'Restore with the existing configurations' in \
+         operate/restore.md"
     )]
     ClusterExpected(String),
     /// This node's data directory is empty, but a former one shows that there was a cluster.
@@ -72,8 +73,8 @@ pub(crate) enum BootstrapWaitReason {
         "the data directory of this node is empty, but '{directory}' shows that there was a \
          cluster; mount the node's volume, or add this node to the cluster with `kes cluster join \
          {name} {address}` (at a second site, with `--learner`). Only if the data of all nodes is \
-         lost: found an empty cluster with `kes cluster bootstrap`, as described in 'Restore a \
-         snapshot' in operate/restore.md"
+         lost: found an empty cluster with `kes cluster bootstrap`, as described in 'Restore with \
+         the existing configurations' in operate/restore.md"
     )]
     FormerDirectory {
         /// Path of the former data directory, or of the snapshots.
