@@ -88,8 +88,13 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Result<Reply, ApiEr
         let _ = tokio::time::timeout(FACTS_TIMEOUT, api.routes.load_full().logins.probe()).await;
     };
 
-    let (members, ..) = tokio::join!(
+    // Ignore a timeout: the keystore or the cluster has failed, and the report says that.
+    let check_clients_key =
+        tokio::time::timeout(FACTS_TIMEOUT, key_problems::explain_clients_key(api));
+
+    let (members, clients_key_problem, ..) = tokio::join!(
         members,
+        check_clients_key,
         refresh_keystore_status,
         check_central_servers,
         check_files,
@@ -98,7 +103,10 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Result<Reply, ApiEr
 
     let api = api.clone();
     let write = move || {
-        let server = own_report(&api, scope);
+        let server = NodeReport {
+            clients_key_problem: clients_key_problem.ok().flatten(),
+            ..own_report(&api, scope)
+        };
         Reply::json(to_go_json(&Survey { server, members }))
     };
     Ok(on_blocking_pool(write).await?)
@@ -153,6 +161,8 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         keystore: has_external_keystore(api).then(|| keystore_status(&api.gateway.view())),
         ignores_case: api.gateway.ignores_case(),
         clients_key: routes.clients_key().to_owned(),
+        // Only `survey` can wait for this check.
+        clients_key_problem: None,
         cache: cache_status(&api.cache),
         audit: api.audit.audit_log().map(|log| AuditFacts {
             oldest_record: oldest_audit_record,

@@ -42,6 +42,7 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     keystore,
     central_servers,
     logins,
+    clients_key,
     audit_failure,
     audit_changes,
     audit_path_conflict,
@@ -266,6 +267,18 @@ fn logins(report: &NodeReport) -> Option<Finding> {
     let message = report.login_problems.join("; ");
     let action = "see 'Troubleshooting' in connect/login.md";
     (!message.is_empty()).then(|| Finding::new(Warning, "login", message, action))
+}
+
+fn clients_key(report: &NodeReport) -> Option<Finding> {
+    let problem = report.clients_key_problem.as_ref()?;
+    let message = format!("no AWS KMS client can log in: {problem}");
+    let action = "enable or restore that key; with a new key, all these clients need new secrets";
+    Some(Finding::new(
+        Warning,
+        "clients_key_unusable",
+        message,
+        action,
+    ))
 }
 
 fn audit_failure(report: &NodeReport) -> Option<Finding> {

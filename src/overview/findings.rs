@@ -74,7 +74,6 @@ pub(crate) fn about_keys(keys: &Keys, applications: &[Application]) -> Vec<Findi
             "create the key only if it never existed; otherwise see repair/recovery.md",
         ),
         overdue_rotations(keys),
-        removed_clients_key(keys),
     ]
     .into_iter()
     .flatten()
@@ -131,15 +130,5 @@ fn overdue_rotations(keys: &Keys) -> Option<Finding> {
             message,
             "run 'kes key rotate NAME'",
         )
-    })
-}
-
-fn removed_clients_key(keys: &Keys) -> Option<Finding> {
-    let name = keys.removed_clients_key.clone()?;
-    let message = "the key of the AWS clients' secrets is removed, so none of them can log in";
-    let action = "run 'kes key restore NAME', or purge the key if you no longer use that API";
-    Some(Finding {
-        keys: [name].into(),
-        ..Finding::new(Warning, "clients_key_removed", message, action)
     })
 }

@@ -210,22 +210,15 @@ impl<'a> Reader<'a> {
         let removed = self
             .or_note(removed, "the removed keys")
             .unwrap_or_default();
-        let is_reserved = |name: &&String| is_clients_key(Some(self.report), name);
         let reserved = names
             .iter()
-            .filter(is_reserved)
+            .filter(|name| is_clients_key(Some(self.report), name))
             .cloned()
             .collect::<Vec<_>>();
-        let removed_clients_key = removed
-            .iter()
-            .find(is_reserved)
-            .filter(|_| reserved.is_empty())
-            .cloned();
 
         Some(Keys {
             total: names.len(),
             reserved,
-            removed_clients_key,
             names,
             removed,
             described: Vec::new(),

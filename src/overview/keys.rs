@@ -18,9 +18,6 @@ pub struct Keys {
     /// Name of the key from which the secrets of AWS KMS clients are derived, if it exists. It is
     /// never described.
     pub(crate) reserved: Vec<String>,
-    /// Name of that key, if it is removed and no current key has its name.
-    #[serde(skip)]
-    pub(crate) removed_clients_key: Option<String>,
     /// Sorted names of the removed keys that can still be restored.
     pub(crate) removed: Vec<String>,
     /// The keys that were described, sorted by name.

@@ -132,6 +132,10 @@ pub struct NodeReport {
     /// Value of `aws_kms.clients_key`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub clients_key: String,
+    /// Why that key is unusable although the AWS KMS API is on; omitted if it works, and in the
+    /// reports of other members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients_key_problem: Option<String>,
     /// Status of the key cache.
     pub cache: CacheStatus,
     /// State of the audit log, or `None` if there is none.

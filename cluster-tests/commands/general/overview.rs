@@ -97,14 +97,33 @@ fn problems_of_keys_and_applications_show_before_any_client_fails() {
 }
 
 #[test]
-fn a_policy_without_an_identity_and_a_removed_key_of_the_aws_clients_show() {
+fn a_policy_without_an_identity_shows() {
     let (cluster, _server) = NewCluster::running();
-    let unassigned = r#"kes key create my-key aws-kms-clients
+    let unassigned = r#"kes key create my-key
         echo '{"allow": ["/v1/key/decrypt/my-key"]}' | kes policy create app -"#;
     assert_shows(&screen(&cluster, unassigned, 0), &["my-key no identity"]);
+}
 
-    let removed = screen(&cluster, "kes key rm --yes aws-kms-clients", 1);
-    assert_shows(&removed, &["can log in; key: aws-kms-clients"]);
+#[test]
+fn an_api_that_is_not_loaded_and_an_unusable_key_of_the_aws_clients_show() {
+    const GRANT: &str = "kes access grant app --keys 'app*' --api aws";
+    let (cluster, server) = NewCluster::running();
+    cluster.fails(GRANT, "First turn the AWS KMS API on");
+    let not_loaded = ["`aws_kms` on, but the cluster uses off", "run 'kes reload'"];
+    assert_shows(&screen(&cluster, ":", 1), &not_loaded);
+
+    server.reload();
+    screen(&cluster, GRANT, 0);
+
+    for (fault, state, repair) in [
+        ("disable", "is disabled", "enable"),
+        ("rm --yes", "was removed", "restore"),
+    ] {
+        let broken = screen(&cluster, &format!("kes key {fault} aws-kms-clients"), 1);
+        let problem = format!("no AWS KMS client can log in: key 'aws-kms-clients' {state}");
+        assert_shows(&broken, &[&problem]);
+        screen(&cluster, &format!("kes key {repair} aws-kms-clients"), 0);
+    }
 }
 
 #[test]

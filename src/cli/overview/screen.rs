@@ -14,6 +14,9 @@ const LINES_MAX: usize = 23;
 /// Width of the text in a pipe.
 const PIPE_COLUMNS: usize = 80;
 
+/// Width to which the headlines of the summaries are padded, unless one is longer.
+const HEADLINE_COLUMNS_MIN: usize = 14;
+
 /// Number of rows that a table keeps until the advice has been dropped.
 const ROWS_MIN: usize = 3;
 
@@ -145,11 +148,14 @@ impl<'a> Screen<'a> {
     }
 
     fn summaries(&self) -> String {
+        let width = self
+            .summaries
+            .iter()
+            .map(|(_, summary)| summary.headline.len())
+            .fold(HEADLINE_COLUMNS_MIN, usize::max);
         self.summaries
             .iter()
-            .map(|(name, summary)| {
-                self.summary_line(&format!("{name:<14}"), summary, /* width */ 14)
-            })
+            .map(|(name, summary)| self.summary_line(&format!("{name:<14}"), summary, width))
             .collect()
     }
 

@@ -46,6 +46,8 @@ pub enum DifferenceKind {
     Admin,
     /// Any other setting that all members should share.
     Setting,
+    /// A node runs from the files of the directory, but has not loaded a change of them.
+    NotLoaded,
     /// The root keys, their protection, or the join secrets.
     Secret,
     /// A node presents a name that its certificate in the directory lacks.
@@ -79,6 +81,7 @@ impl DifferenceKind {
                  latest copy, or take the files from the hosts; if it is newer, deploy it; see 'An \
                  outdated directory' in deploy/cluster.md"
             }
+            Self::NotLoaded => "run 'kes reload', and restart the node if that command asks for it",
             Self::ServedName => {
                 "use the latest copy of the directory, or run 'kes cert renew --add-name NAME'"
             }
@@ -413,8 +416,13 @@ fn compare_files(node: &NodeConfig, cluster: &RunningCluster) -> Vec<Difference>
 
     if is_member {
         differences.extend(find_missing_id(node, own_report));
-        // A local member runs from these very files, so its settings need no comparison.
+        // A local member runs from these very files, so they can't be outdated.
         if node.runs_from_this_directory() {
+            if let Some(report) = own_report {
+                let config = evaluate_config(node);
+                let changes = compare_settings(&config, report);
+                differences.extend(changes.map(|(_, text)| (DifferenceKind::NotLoaded, text)));
+            }
             return differences;
         }
     }
