@@ -55,8 +55,7 @@ pub(super) fn follow(manual: &Manual) {
     site.reader
         .places
         .extend(super::cluster::kept_places("after.snapshot"));
-    site.reader
-        .run_block("guide/restore.md", "kes init --from");
+    site.reader.run_block("guide/restore.md", "kes init --from");
     site.start();
     site.reader.assert_works("kes cluster status --wait; kes cluster snapshot restore after.snapshot; kes cluster status --wait");
     site.start_with_each_way();
