@@ -1,4 +1,4 @@
-# One node of Keswick for your own Compose project: see src/docs/deploy/one-machine.md.
+# One node of Keswick for your own Compose project: see src/docs/guide/one-machine.md.
 #
 # `up` only runs the node. It creates no secrets, and changes none of your files.
 

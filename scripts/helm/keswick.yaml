@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 1772946493 41335
+# Chart: 2346960150 42369
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1

@@ -1,4 +1,4 @@
-# How to install, scale and upgrade: src/docs/deploy/kubernetes.md
+# How to install, upgrade and restore: src/docs/guide/kubernetes.md. Scaling and repairs: src/docs/deploy/kubernetes.md
 
 # Nodes of the cluster: 1, 3, 5 or 7. Change it with `helm upgrade` only, which adds and removes the members.
 replicas: 3
@@ -21,14 +21,16 @@ rootKey:
 admin:
   # Has `identity`, and for `manageMembers` also `api-key`.
   secret: keswick-admin
-  # Adds and removes members when `replicas` changes. Otherwise you do, with `kes cluster join` and `remove`.
+  # Adds and removes members when `replicas` changes. Otherwise you do, with `kes cluster join` and `remove`, and you must
+  # delete the claim of a removed node before that node can join again.
   manageMembers: true
 
 tls:
   # Where the certificate of the servers is from:
   #   secret        a Secret of yours with `tls.crt` and `tls.key`
   #   cert-manager  a Certificate of the chart, written to that Secret
-  #   init          `initContainers` that write `tls.crt`, `tls.key` and `ca.crt` to /tls
+  #   init          `initContainers` that write `tls.crt`, `tls.key` and `ca.crt` to the volume `tls`; they also run in the Jobs
+  # The certificate needs the names keswick.NAMESPACE.svc and *.keswick-nodes.NAMESPACE.svc, and localhost for port forwarding.
   source: secret
   secret: keswick-tls
   # Which file of these the commands of the chart trust. By default `tls.crt` of a Secret of yours, otherwise `ca.crt`.
@@ -43,6 +45,7 @@ tls:
   initContainers: []
 
 # Lets pods log in to the Vault transit API with their service account: see src/docs/connect/login.md
+# With roles, the nodes get a service account with the cluster role system:auth-delegator. `pod.serviceAccountName` names another.
 login:
   # For example `rgw: {namespaces: [rook-ceph], service_accounts: [rook-ceph-rgw], policy: ceph}`.
   roles: {}
@@ -66,6 +69,8 @@ storage:
 # Scheduled snapshots: see src/docs/operate/backup.md
 snapshots:
   # By default, they go to the data volume. With true, they go to a volume of their own. With false, none are written.
+  # To add the second volumes later, delete the StatefulSet with `--cascade=orphan`, and upgrade. Then delete the pods one at a
+  # time, each 30 s after the previous one is ready. For a bucket, set only `config.cluster.snapshots.s3`.
   enabled: null
   interval: 1h
   keep: 24
@@ -82,6 +87,7 @@ resources:
     memory: 1Gi
 
 # More of the specification of the pods, such as `nodeSelector`, `tolerations` or `imagePullSecrets`.
+# In `topologySpreadConstraints`, a constraint for zones replaces that of the chart, and one for kubernetes.io/hostname is ignored.
 pod:
   # OpenShift chooses the three IDs itself: set them to null there.
   securityContext:
@@ -102,6 +108,9 @@ serviceMonitor:
   # Labels that your Prometheus selects.
   labels: {}
   interval: 30s
-  # A Secret with the certificate of Prometheus, `tls.crt` and `tls.key`, and the identity of that certificate.
+  # A Secret with the certificate of Prometheus, `tls.crt` and `tls.key`, and the identity of that certificate:
+  #   kes identity new --key prometheus.key --cert prometheus.crt --expiry 87600h >/dev/null
+  #   kubectl -n kms create secret tls keswick-prometheus --key prometheus.key --cert prometheus.crt
+  #   kes identity of prometheus.crt
   secret: keswick-prometheus
   identity: ""
