@@ -14,24 +14,26 @@ use self::reader::Manual;
 
 const MOVE: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/three_hosts.py";
 const PLAYBOOK: &str = "needs systemd: cluster-tests/rigs/ansible/check.sh";
-const DISTRIBUTED: &str = "needs MinIO: cluster-tests/rigs/object-store/distributed.py";
+const CLIENTS: &str = "needs hosts, hvac and boto3: cluster-tests/rigs/clients/grant.sh";
 const MARIADB: &str = "needs MariaDB: cluster-tests/rigs/clients/mariadb.sh";
 const SUCCESSOR: &str = "needs hosts and MinIO: cluster-tests/rigs/object-store/renewals.py";
 
 /// Command blocks that are not run here: page, start of the block, and reason.
 const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
-    ("deploy/cluster.md", "ansible-playbook", PLAYBOOK),
-    ("operate/backup.md", "ansible-playbook", PLAYBOOK),
-    ("operate/backup.md", "rsync ", PLAYBOOK),
+    ("guide/production.md", "", PLAYBOOK),
+    (
+        "guide/kubernetes.md",
+        "",
+        "needs Kubernetes: cluster-tests/rigs/containers/kubernetes.sh",
+    ),
+    ("guide/access.md", "", CLIENTS),
+    ("guide/keys.md", "", CLIENTS),
+    ("guide/run.md", "ansible-playbook", PLAYBOOK),
+    ("guide/run.md", "rsync ", PLAYBOOK),
+    ("guide/restore.md", "", PLAYBOOK),
     ("operate/backup.md", "for node in", PLAYBOOK),
-    ("operate/certificates.md", "ansible-playbook", PLAYBOOK),
-    ("operate/members.md", "ansible-playbook", PLAYBOOK),
-    ("operate/restore.md", "ansible-playbook", PLAYBOOK),
-    ("operate/restore.md", "rsync ", PLAYBOOK),
     ("operate/root-key.md", "kes cluster root-key new", PLAYBOOK),
     ("operate/upgrades.md", "ansible-playbook", PLAYBOOK),
-    ("operate/restore.md", "printf ", DISTRIBUTED),
-    ("operate/restore.md", "mc ready", DISTRIBUTED),
     (
         "deploy/auto-unseal.md",
         "sudo install -d",
@@ -56,11 +58,6 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "deploy/minio-kubernetes.md",
         "",
         "needs Kubernetes: cluster-tests/rigs/containers/kubernetes.sh",
-    ),
-    (
-        "connect/object-stores.md",
-        "",
-        "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
         "deploy/sidecar.md",
@@ -103,7 +100,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
-        "deploy/from-kes-and-vault.md",
+        "guide/from-minio-kes.md",
         "",
         "needs MinIO: cluster-tests/rigs/object-store/move.py",
     ),
@@ -167,7 +164,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ("operate/restore.md", "mkdir kept", MOVE),
     ("operate/restore.md", ". kes-cluster/admin.env", MOVE),
     (
-        "deploy/one-machine.md",
+        "guide/one-machine.md",
         "",
         "needs Docker: cluster-tests/rigs/containers/one-machine.sh",
     ),
