@@ -5,7 +5,7 @@ use super::cluster::{RESTORE, kept_places};
 use super::reader::{Manual, Reader};
 use crate::harness::ports::free_ports;
 
-const PAGE: &str = "start/getting-started.md";
+const PAGE: &str = "guide/try.md";
 
 pub(super) fn follow(manual: &Manual) {
     let mut reader = Reader::new(manual);
@@ -16,24 +16,48 @@ pub(super) fn follow(manual: &Manual) {
     reader.until_servers_run();
     reader.assert_works(". kes-cluster/admin.env");
     reader.until_cluster_status("Level *6");
-    let printed = reader.run_block(PAGE, ". kes-cluster/admin.env\nkes key create");
+    reader.run_block(PAGE, ". kes-cluster/admin.env\nkes cluster status");
+    let printed = reader.run_block(PAGE, "echo hello");
     assert!(printed.ends_with("hello\n"), "{printed}");
-    reader.run_block(PAGE, "kes access grant");
-    let printed = reader.run_block(PAGE, ". my-app-access/env");
-    assert_eq!(printed.matches("plaintext").count(), 2, "{printed}");
+
+    act_as_application(&mut reader);
     reader.run_block("deploy/auto-unseal.md", "kes key create kes-root");
     encrypt_files(&mut reader);
     give_access(&mut reader);
-
-    // The documented commands wait for the nodes, whose files must therefore exist first.
-    reader.assert_works("kes cluster add --files-only node2; kes cluster add --files-only node3");
-    reader.run_block(PAGE, "kes server --config kes-cluster/node2");
-    reader.run_block(PAGE, "kes cluster add");
-    let printed = reader.run_block(PAGE, ". kes-cluster/admin.env\nkes cluster status");
-    assert_eq!(printed.matches(" yes ").count(), 3, "{printed}");
-    assert_eq!(printed.matches("added the server").count(), 2, "{printed}");
+    grow_to_three_nodes(&mut reader);
     renew_certificates(&mut reader);
     restore(&mut reader);
+}
+
+/// Uses a key with an application's credentials, and then finds its requests in the audit log as the admin.
+fn act_as_application(reader: &mut Reader<'_>) {
+    reader.run_block(PAGE, "kes access grant");
+    let data_key = reader.run_block(PAGE, ". my-app-access/env");
+    let decrypted = reader.assert_works(&format!(
+        "kes key decrypt my-app-key \"$(jq -r .ciphertext <<<'{data_key}')\""
+    ));
+    assert!(decrypted.contains("plaintext"), "{decrypted}");
+
+    let removal = reader.try_run_block(PAGE, "kes key rm");
+    let errors = String::from_utf8_lossy(&removal.stderr);
+    assert!(errors.contains("not authorized"), "{errors}");
+
+    let records = reader.run_block(PAGE, ". kes-cluster/admin.env\nkes audit search");
+    assert!(records.contains("denied"), "{records}");
+}
+
+fn grow_to_three_nodes(reader: &mut Reader<'_>) {
+    // Without `--files-only`, the command waits for the node, whose files must therefore exist first.
+    reader.assert_works("kes cluster add --files-only node2; kes cluster add --files-only node3");
+    for node in 2..=3 {
+        reader.start_server(&format!("kes-cluster/node{node}/config.yml"));
+    }
+    reader.assert_works("kes cluster add node2; kes cluster add node3");
+
+    let status = reader.assert_works(". kes-cluster/admin.env; kes cluster status --wait");
+    assert_eq!(status.matches(" yes ").count(), 3, "{status}");
+    let changes = reader.assert_works("kes cluster save-id; kes access grant my-app");
+    assert_eq!(changes.matches("added the server").count(), 2, "{changes}");
 }
 
 const USE_KEY: &str = "(. my-app-access/env; kes key dek my-app-key)";
@@ -42,8 +66,9 @@ fn renew_certificates(reader: &mut Reader<'_>) {
     let page = "operate/certificates.md";
     // These commands replace files each time, and keep the former ones.
     let run = |start| reader.assert_works(&reader.manual.block(page, start));
+    reader.assert_works(&reader.manual.block("guide/run.md", "kes cert renew"));
+    reader.assert_works(USE_KEY);
     for start in [
-        "kes cert renew",
         "kes cert renew --new-authority",
         "kes access grant",
         "kes cert renew --switch",
@@ -58,17 +83,16 @@ fn renew_certificates(reader: &mut Reader<'_>) {
 }
 
 fn restore(reader: &mut Reader<'_>) {
-    let page = "operate/restore.md";
     reader.assert_works("kes cluster save-id; kes cluster snapshot save saved");
     reader.stop_servers();
     reader.assert_works("mkdir kept; mv kes-cluster kept");
     reader.places = kept_places("saved");
-    reader.run_block(page, "kes init --from");
+    reader.run_block("guide/restore.md", "kes init --from");
     for node in 1..=3 {
         reader.start_server(&format!("kes-cluster/node{node}/config.yml"));
     }
     reader.assert_works("kes cluster status --wait");
-    reader.run_block(page, RESTORE);
+    reader.run_block("operate/restore.md", RESTORE);
     reader.assert_works(USE_KEY);
 }
 
@@ -77,25 +101,24 @@ fn encrypt_files(reader: &mut Reader<'_>) {
     reader.run_block(page, "kes key create");
     reader.assert_works("cmp report.txt copy.txt");
     assert_eq!(reader.run_block(page, "tar -c"), "report.txt\n");
-    reader.run_block(page, "kes key encrypt");
+    reader.assert_works("kes key encrypt backups --in report.txt");
+    reader.assert_works("kes key hmac backups --in report.txt");
 }
 
 fn give_access(reader: &mut Reader<'_>) {
-    let page = "use/access.md";
-    let use_key = "(. billing-access/env; kes key dek billing-1)";
-    reader.assert_works("kes key create billing-1");
-    reader.run_block(page, "kes access grant");
-    let users = reader.run_block(page, "kes access ls --key");
+    let (guide, page) = ("guide/access.md", "use/access.md");
+    let use_key = "(. billing-access/env; kes key dek billing-invoices)";
+    reader.run_block(guide, ". kes-cluster/admin.env");
+    let users = reader.run_block(guide, "kes access ls");
     assert!(
         users.contains("decrypt,describe,encrypt,generate,rewrap"),
         "{users}"
     );
-    reader.run_block(page, "kes access ls\n");
+    reader.run_block(guide, "kes access grant billing --keys");
     reader.run_block(page, "kes access grant on-call");
-    reader.run_block(page, "kes access grant audit");
     reader.run_block(page, "kes access grant alice");
     reader.assert_works(use_key);
-    reader.run_block(page, "kes access revoke");
+    reader.run_block(guide, "kes access revoke");
     reader.assert_works(&format!("if {use_key}; then exit 1; fi"));
     let printed = reader.run_block(page, "kes identity new");
     assert!(printed.contains("reports"), "{printed}");

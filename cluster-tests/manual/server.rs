@@ -18,7 +18,7 @@ pub(super) fn follow(manual: &Manual) {
     for (page, start) in [
         ("repair/diagnosis.md", "kes diagnose"),
         ("repair/diagnosis.md", "kes diagnose --bundle"),
-        ("operate/monitoring.md", "kes overview"),
+        ("guide/run.md", "kes overview"),
     ] {
         let output = reader.try_run_block(page, start);
         assert!(

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/../../.."
 runs=(bao-cli.sh bao-kv.sh hvac.sh hvac-kv.sh libraries.sh mariadb.sh aws-cli.sh encryption-sdk.sh mongodb.sh ansible-vault.sh
     ansible-aws.sh {sops.sh,tink.sh,terraform.sh}\ {transit,aws} ceph.sh\ {sse-s3,sse-kms,kv} openbao.sh\ {transit,awskms})
 for version in "${kube_apiserver_versions[@]}" "${apiserver_library_versions[@]}"; do runs+=("kubernetes.sh $version"); done
-runs+=("login.sh ${kube_apiserver_versions[-1]}" spring.sh\ {15,80} opentofu.sh two-mounts.sh rustfs.sh\ {transit,kv2} go-clients.sh grant.sh)
+runs+=("login.sh ${kube_apiserver_versions[-1]}" spring.sh\ {15,80} opentofu.sh two-mounts.sh rustfs.sh\ {transit,kv2} go-clients.sh)
 
 passed=0 failed=0
 for run in "${runs[@]}"; do

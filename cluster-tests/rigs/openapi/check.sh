@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks what application developers start from, against a real server: the OpenAPI description with a public validator
-# and a generated client, and the examples of use/applications.md. Needs curl, jq, gpg and Go.
+# and a generated client, the example of use/applications.md, and the same in curl and Go. Needs curl, jq, gpg and Go.
 #
 #     cluster-tests/rigs/openapi/check.sh KES
 set -euo pipefail
@@ -43,9 +43,8 @@ PYTHONPATH=$work python -B "$checkout/cluster-tests/rigs/openapi/generated_clien
 
 commands "$page" 'Get credentials' sh 1 | bash -e >/dev/null
 commands "$page" 'Get credentials' sh 2 >settings.sh
-commands "$page" curl >example.sh
+cp "$checkout"/cluster-tests/rigs/openapi/example.{sh,go} .
 commands "$page" Python python >example.py
-commands "$page" Go go >example.go
 [ -z "$(gofmt -l example.go)" ] || fail "the example in Go is not formatted"
 go build -o example example.go
 echo 'Total: 100 EUR' >invoice.txt

@@ -62,13 +62,19 @@ wait "$server" || fail "the server has exited with $?"
 server=''
 
 if [ "$(uname)" = Linux ]; then
-    step "the first commands of 'Getting started'"
-    first_commands=$(commands "$root/src/docs/start/getting-started.md" "Start a server")
+    step "the guide's page 'Try it'"
+    page=$root/src/docs/guide/try.md
+    first_commands=$(commands "$page" "Start a server")
+    use=$(commands "$page" "Use a key" && commands "$page" "Give an application access" sh 1 &&
+        commands "$page" "Give an application access" sh 2)
+    denied=$(commands "$page" "Give an application access" sh 3)
+    search=$(commands "$page" "See what has happened")
     # The shell still has the variables of the development server. The environment file must also work if it is pasted.
     export PATH=$PWD/target/debug:$PATH KES_API_KEY=outdated
     cd "$work"
-    use='. kes-cluster/admin.env && kes cluster status --wait && kes key create my-key && kes key ls'
-    output=$(paste_into "$shell" "trap 'kill \$!; wait' EXIT; $first_commands >server.log 2>&1 & $use")
-    grep -qx my-key <<<"$output" || fail "the key is missing: $output"
+    output=$(paste_into "$shell" "trap 'kill \$!; wait' EXIT; $first_commands >server.log 2>&1 & $use; $denied 2>&1 || true; $search")
+    for expected in healthy '^hello$' '"ciphertext"' 'not authorized' '^my-app .* delete +my-app-key +denied'; do
+        grep -Eq "$expected" <<<"$output" || fail "'$expected' is missing: $output"
+    done
     [ "$(paste_into "$shell" "$(cat kes-cluster/admin.env); printenv KES_API_KEY")" = "$(cat kes-cluster/admin.apikey)" ]
 fi
