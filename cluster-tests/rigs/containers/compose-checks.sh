@@ -130,11 +130,13 @@ follow "$manual" 'Stop a node'
 printed '^another-key$'
 check_cluster
 
-step "the manual: connect from this machine"
+step "a program on this machine reaches each node"
 (
-    follow "$manual" 'Connect from this machine'
-    [ "$(type -t kes)" = file ]
-    for server in ${KES_SERVER//,/ }; do KES_SERVER=$server has_first_key; done
+    unset -f kes
+    KES_API_KEY=$(docker compose run --rm -T kes identity /etc/kes/admin.key)
+    export KES_API_KEY KES_CA_FILE=$logs/keswick.crt
+    docker compose run --rm -T --entrypoint cat init /secrets/node/server.crt >"$KES_CA_FILE"
+    for node in node1 node2 node3; do KES_SERVER=https://$(docker compose port "$node" 7373) has_first_key; done
 )
 
 step "the manual: renew an expired certificate"

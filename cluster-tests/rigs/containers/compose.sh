@@ -69,7 +69,7 @@ free=$((20000 + RANDOM % 10000))
 mapfile -t ports < <(grep -oP '"127\.0\.0\.1:\K\d+' docker-compose.yml)
 for port in "${ports[@]}"; do
     while ((free += 1)) && [ -n "$(ss -Htln "sport = $free")" ]; do :; done
-    sed -i "s/127\.0\.0\.1:$port\b/127.0.0.1:$free/g" docker-compose.yml README.md src/docs/deploy/containers.md
+    sed -i "s/127\.0\.0\.1:$port\b/127.0.0.1:$free/g" docker-compose.yml README.md
 done
 mkdir "$HOME/bin"
 cp "${programs[0]}" "$HOME/bin/kes"

@@ -8,15 +8,18 @@ set -euo pipefail
 . cluster-tests/rigs/containers/engine.sh
 . cluster-tests/rigs/containers/kubernetes-cluster.sh
 . cluster-tests/rigs/containers/kubernetes-minio.sh
-manual=$PWD/src/docs/deploy/kubernetes.md secrets_manual=$PWD/src/docs/connect/kubernetes-secrets.md
-login_manual=$PWD/src/docs/connect/login.md
+. cluster-tests/rigs/containers/kubernetes-guide.sh
+guide=$PWD/src/docs/guide/kubernetes.md manual=$PWD/src/docs/deploy/kubernetes.md
+secrets_manual=$PWD/src/docs/connect/kubernetes-secrets.md login_manual=$PWD/src/docs/connect/login.md
+ln -s /data/project ~/keswick
 
-# Runs a block of commands of the manual.
+# Runs a block of commands of the handbook's page about the chart.
 follow() { # TITLE NUMBER
     local code
     code=$(commands "$manual" "$1" sh "$2")
     timeout 900 bash -euc "$code"
 }
+follow_guide() { manual=$guide follow "$@"; } # TITLE NUMBER
 k() { kubectl -n kms "$@"; }
 # Merges YAML texts as Helm merges files of values, and prints the result as JSON.
 merged() { # TEXT...
@@ -31,12 +34,18 @@ merged() { # TEXT...
     done
     helm template "$chart" "${options[@]}" | grep '^{'
 }
-# Writes the manual's kms.yaml for one machine, with more settings. It has the cluster ID once `id` is set.
+# Prints the guide's settings as JSON, after a jq filter.
+guide_settings() { merged "$(guide_values)" | jq "$1"; } # FILTER
+# Writes the guide's kms.yaml for one machine, with more settings. Snapshots go to volumes instead of a bucket, and there is no
+# audit log. The file has the cluster ID once `id` is set.
 configure() {
-    merged "$(commands "$manual" Install yaml 1)" 'separateMachines: false' \
-        "${id:+$(commands "$manual" Install yaml 2 | sed "s/CLUSTER_ID/$id/")}" "$@" >kms.yaml
+    local id_setting=''
+    [ -z "$id" ] || id_setting="config: {cluster: {id: '$id'}}"
+    merged "$(guide_settings 'del(.env, .config)')" '{separateMachines: false, snapshots: {enabled: true}}' "$id_setting" "$@" >kms.yaml
 }
-upgrade() { configure "$@" && follow 'Change settings and upgrade' 1 >/dev/null; }
+# Applies kms.yaml, and does not wait for the nodes.
+apply_settings() { follow_guide "3. Save the cluster's ID" 3; }
+upgrade() { configure "$@" && apply_settings >/dev/null; }
 # Prints the name and ID of each voter. An ID belongs to the node's volume.
 voters() { kes cluster status --json | jq -r '.members[] | select(.voter) | "\(.name) \(.id)"' | sort; }
 has_voters() { is_healthy && [ "$(voters | wc -l)" = "$1" ]; }
@@ -102,8 +111,9 @@ prepare_release() {
     export id=''
     cd "$(mktemp -d)"
     ln -s /data/project/scripts .
-    follow Install 1 >/dev/null
-    follow Install 2 >/dev/null
+    unset KES_API_KEY_FILE
+    follow_guide '1. Create the Secrets' 1 >/dev/null
+    follow_guide '1. Create the Secrets' 2 >/dev/null
     kubectl label namespace kms pod-security.kubernetes.io/{enforce,warn}=restricted >/dev/null
     KES_API_KEY=$(cat admin.apikey)
     export KES_SERVER=https://keswick.kms.svc:7373 KES_API_KEY KES_CA_FILE=$PWD/tls.crt
@@ -111,14 +121,43 @@ prepare_release() {
 
 install_release() { # NODES [SETTING...]
     configure "replicas: $1" "${@:2}"
-    follow Install 3 >/dev/null
+    follow_guide '2. Start the nodes' 1 >/dev/null
     use_service
     retry 120 is_healthy
     id=$(kes cluster status --json | jq -r .cluster_id)
     configure "replicas: $1" "${@:2}"
-    follow Install 4 >/dev/null
+    apply_settings >/dev/null
     create_first_key
     check_cluster "$1"
+}
+
+# Prints settings with which each pod signs its own certificate, with the CA of `create_own_ca`.
+init_container_settings() {
+    cat <<'END'
+tls:
+  source: init
+  initContainers:
+    - name: certificate
+      image: alpine/openssl
+      imagePullPolicy: IfNotPresent
+      securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+      command: [sh, -ec]
+      args:
+        - |
+          cd /tls
+          names="DNS:keswick.kms.svc,DNS:$HOSTNAME.keswick-nodes.kms.svc,DNS:localhost"
+          openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj "/CN=$HOSTNAME" \
+              -addext "subjectAltName=$names" -addext basicConstraints=critical,CA:FALSE \
+              -CA /ca/tls.crt -CAkey /ca/tls.key -keyout tls.key -out tls.crt
+          cp /ca/tls.crt ca.crt
+      volumeMounts:
+        - { name: tls, mountPath: /tls }
+        - { name: my-ca, mountPath: /ca }
+pod:
+  volumes:
+    - name: my-ca
+      secret: { secretName: my-ca }
+END
 }
 
 create_own_ca() {
@@ -142,9 +181,14 @@ scenario_upgrades() {
     sort /logs/client.log | uniq -c
     [ "$(sort -u /logs/client.log)" = ok ]
 
-    step "snapshots are enabled later"
-    configure "$next" 'snapshots: {enabled: true}'
-    follow 'Back up' 1 >/dev/null
+    step "snapshots are enabled later, as values.yaml describes it"
+    k delete statefulset keswick --cascade=orphan >/dev/null
+    upgrade "$next" 'snapshots: {enabled: true}'
+    for node in 0 1 2; do
+        k delete pod "keswick-$node" >/dev/null
+        retry 300 is_ready "keswick-$node"
+        sleep 30
+    done
     check_cluster 3
     for node in 0 1 2; do k get pod "keswick-$node" -o yaml | grep "claimName: snapshots-keswick-$node" >/dev/null; done
     retry 120 sh -c 'ls /data/volumes/*/*.snapshot'
@@ -184,7 +228,7 @@ scenario_released() {
 
     step "the released chart is upgraded with its values"
     helm upgrade keswick scripts/helm/keswick -n kms --reuse-values --dry-run=server >/dev/null
-    prints separateMachines follow 'Change settings and upgrade' 1
+    prints separateMachines follow_guide Upgrade 1
     check_cluster 3
     prints_exactly "$members" voters
     mentions config.cluster.id kes diagnose
@@ -205,7 +249,7 @@ scenario_stopped() {
 # One machine is all that a drain of the others would leave.
 scenario_machines() {
     prepare_release
-    commands "$manual" Install yaml 1 >kms.yaml
+    guide_settings 'del(.env, .config)' >kms.yaml
     helm install keswick scripts/helm/keswick -n kms -f kms.yaml >/dev/null
     waiting() { k get pod -o yaml | grep -c 'message: .*match pod topology'; }
     retry 120 prints_exactly 2 waiting
@@ -303,26 +347,27 @@ scenario_scaling() {
 
 scenario_recovery() {
     prepare_release
-    step "certificates from the manual's init container"
+    step "certificates from an init container, and snapshots in a bucket"
     create_own_ca
-    install_release 3 "$(commands "$manual" 'Your own init container' yaml)"
+    start_backup_store
+    install_release 3 "$(init_container_settings)" "$(guide_settings '{env, config, snapshots: {enabled: false}}')"
     local members
 
     step "a volume is lost"
     members=$(voters)
     delete_claim data-keswick-1
-    lost=keswick-1 follow 'Replace a lost volume' 1 >/dev/null
+    k delete pod keswick-1 >/dev/null
     retry 180 sh -c 'kubectl -n kms logs keswick-1 | grep "already belongs to a cluster"'
     fails_with 'condition not met' is_ready keswick-1
-    lost=keswick-1 retry 120 follow 'Replace a lost volume' 2
+    retry 120 follow 'Replace a lost volume' 1
     check_cluster 3
     [ "$(comm -13 <(voters) - <<<"$members" | cut -d ' ' -f 1)" = keswick-1 ]
 
     step "uninstall, and install again"
     members=$(voters)
-    follow Uninstall 1 >/dev/null
+    helm uninstall keswick -n kms >/dev/null
     k wait --for=delete --timeout 3m pod -l app.kubernetes.io/component=node >/dev/null
-    follow Install 3 >/dev/null
+    follow_guide '2. Start the nodes' 1 >/dev/null
     use_service
     check_cluster 3
     prints_exactly "$members" voters
@@ -337,8 +382,8 @@ scenario_recovery() {
     delete_claim data-keswick-0
     delete_claim data-keswick-1
     replicas=3 recovered=keswick-2 follow "$title" 3 >/dev/null
-    recovered=keswick-2 follow "$title" 4 >/dev/null
     check_cluster 3
+    stop_backup_store
 }
 
 # Posts to a path of the Vault API at the Service.
@@ -376,11 +421,11 @@ scenario_certificates() {
     create_own_ca
     # A file of the Secret can add other dates.
     # shellcheck disable=SC2016 # the container expands it
-    install_release 1 "$(commands "$manual" 'Your own init container' yaml | sed 's|-days 3650|& $(cat /ca/dates \|\| true)|')"
+    install_release 1 "$(init_container_settings | sed 's|-days 3650|& $(cat /ca/dates \|\| true)|')"
     set_secret my-ca --from-file tls.crt=ca.crt --from-file tls.key=ca.key --from-literal "dates=$expired_dates"
     restart_with_expired_certificates
     set_secret my-ca --from-file tls.crt=ca.crt --from-file tls.key=ca.key --from-literal dates=
-    follow 'Your own init container' 1 >/dev/null
+    k rollout restart statefulset/keswick >/dev/null
     check_cluster 1
 
     # The sandbox has no cert-manager. Like its Secret, this one has the renewed CA, whose key is the same.
@@ -389,7 +434,7 @@ scenario_certificates() {
     expired_copy ca >expired.crt
     mv expired.crt ca.crt
     fails_with 'has expired' trusts_nodes
-    follow cert-manager 1
+    follow 'Renew the Secret' 3
     trusts_nodes
     has_first_key
 }
@@ -454,6 +499,16 @@ scenario_secrets() {
     etcdctl get --print-value-only /registry/secrets/kms/keswick-admin >stored
     grep -aq '^k8s:enc:kms:v2:keswick:' stored
     prints_exactly 0 grep -acF "$KES_API_KEY" stored
+
+    step "the chart's root key is replaced only by a file that has one of its keys"
+    uploaded_root_keys() { k get secret keswick-root-key -o jsonpath='{.data.root\.key}' | base64 -d; }
+    mv root.key first.key
+    kes cluster root-key new --out root.key >/dev/null
+    if follow 'Rotate the root key' 1; then fail "a file without the present root key is accepted"; fi
+    uploaded_root_keys | cmp - first.key
+    cat first.key >>root.key
+    follow 'Rotate the root key' 1 >/dev/null
+    uploaded_root_keys | cmp - root.key
 
     step "a new API server reads Secrets from before the rotation of their key"
     outer kes cluster snapshot save before-rotation >/dev/null

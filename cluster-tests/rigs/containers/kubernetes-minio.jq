@@ -25,7 +25,7 @@ def minio:
     | .containers[0].env += ({CI: "1", HOME: "/tmp", MINIO_UPDATE: "off", MINIO_BROWSER: "off"} | variables)
     | .containers[0].volumeMounts += [{name: "disk", mountPath: "/disk"}]
     | service("minio"; 9000),
-    if $kind == "tenant" then
+    if $kind == "tenant" or $kind == "statefulset" then
         workload("StatefulSet"; "minio"; {app: "minio", "v1.min.io/tenant": "store"})
         | .spec += {podManagementPolicy: "Parallel", volumeClaimTemplates: [claim("disk")]}
     else
@@ -66,5 +66,5 @@ def definition: {
 
 if $kind == "tenant" then tenant
 elif $kind == "chart" then chart | minio
-elif $kind == "plain" then .containers[0].env += credentials | minio
+elif $kind == "plain" or $kind == "statefulset" then .containers[0].env += credentials | minio
 else definition end

@@ -1,5 +1,5 @@
 # shellcheck disable=SC2154 # kubernetes-checks.sh sets the variables
-# The scenarios `minio`, `losses` and `ways-back` of kubernetes-checks.sh, which follow "MinIO on Kubernetes" with three stores:
+# The scenarios `minio`, `losses` and `ways-back` of kubernetes-checks.sh, which follow the manual with three stores:
 # a tenant, a plain pod, and the pod of MinIO's chart. Each has a `restricted` namespace and an alias of `mc` with its name.
 # kubernetes-minio.jq stands in for the Operator and for MinIO's chart, and a Keswick server for KES.
 minio_manual=$PWD/src/docs/deploy/minio-kubernetes.md
@@ -9,11 +9,11 @@ stores=(tenant plain chart)
 # The number in the names of the Secrets.
 generation=1
 
-# Prints a block of the page, with the names of a store.
-block_for() { # STORE TITLE [LANGUAGE [NUMBER]]
-    commands "$minio_manual" "${@:2}" |
-        sed -E "s/(access|env)-1/\1-$generation/; s/minio-/$1-/g; s/(grant|-n) minio/\1 $1/; /^mc |--store/s/ store/ $1/"
-}
+# Copies commands or settings of the manual, with the names of a store.
+with_names_of() { sed -E "s/(access|env)-1/\1-$generation/; s/minio-/$1-/g; s/(grant|-n) minio/\1 $1/"; } # STORE
+block_for() { commands "$minio_manual" "${@:2}" | with_names_of "$1"; }                                   # STORE TITLE [LANGUAGE [NUMBER]]
+# Prints a block of the guide's step that connects MinIO.
+guide_block_for() { commands "$guide" '6. Connect MinIO' "$2" "$3" | with_names_of "$1"; } # STORE LANGUAGE NUMBER
 follow_for() { bash -euo pipefail -c "$(block_for "$1" "$2" sh "${3:-0}" || echo false)" >>/logs/manual.log; } # STORE TITLE [NUMBER]
 
 # Applies the objects that kubernetes-minio.jq builds from the standard input.
@@ -30,7 +30,7 @@ prepare_stores() { # STORE...
     done
 }
 
-workload_of() { if [ "$1" = tenant ]; then echo statefulset/minio; else echo deployment/minio; fi; } # STORE
+workload_of() { if [[ $1 == @(tenant|minio) ]]; then echo statefulset/minio; else echo deployment/minio; fi; } # STORE
 disk_of() { echo "/data/volumes/$(kubectl -n "$1" get pvc disk-minio-0 -o jsonpath='{.spec.volumeName}')"; } # STORE
 
 until_serving() { # STORE
@@ -41,8 +41,8 @@ until_serving() { # STORE
 
 restart_pods() { # STORE
     local code
-    code=$(block_for "$1" 'Restart all pods')
-    [ "$1" = tenant ] || code=${code/label=v1.min.io\/tenant=store/label=app=minio}
+    code=$(guide_block_for "$1" sh 2 | grep 'delete pod')
+    [ "$1" != tenant ] || code=${code/app=minio/v1.min.io\/tenant=store}
     bash -c "$code" >>/logs/manual.log
 }
 
@@ -55,24 +55,25 @@ reconcile_tenant() {
 }
 
 switch_store() { # STORE
-    follow_for "$1" '3. Switch MinIO'
+    local secrets
+    secrets=$(guide_block_for "$1" sh 1)
+    # Only a plain pod takes its variables from the guide's second Secret.
+    [ "$1" = plain ] || secrets=$(head -n 1 <<<"$secrets")
+    bash -euc "$secrets" >>/logs/manual.log
     case $1 in
     tenant)
         follow_for tenant 'A tenant'
         kubectl -n tenant patch tenant store --type merge -p "$(block_for tenant 'A tenant' yaml)" >/dev/null
         reconcile_tenant
         ;;
-    plain)
-        follow_for plain 'A plain pod'
-        merged "$(block_for plain 'A plain pod' yaml)" | apply_objects plain plain
-        ;;
+    plain) merged "$(guide_block_for plain yaml 1)" | apply_objects plain plain ;;
     chart) merged "$(block_for chart "MinIO's chart" yaml)" | apply_objects chart chart ;;
     esac
     restart_pods "$1"
     until_serving "$1"
 }
 
-# Follows the last two steps of "Go back", and checks that the store works without a sidecar.
+# Follows the last step of "Go back", and checks that the store works without a sidecar.
 go_back() { # STORE
     if [ "$1" = tenant ]; then
         follow_for tenant 'Go back'
@@ -95,7 +96,6 @@ upload() { # STORE/BUCKET
 # Creates a bucket with a rule and an object.
 create_bucket() { # STORE
     mc mb "$1/bucket" >/dev/null
-    follow_for "$1" '4. Give each bucket an encryption rule'
     mc encrypt set sse-kms "$(mc admin kms key status --json "$1" | jq -er .keyId)" "$1/bucket" >>/logs/manual.log
     mkdir -p "written/$1"/{bucket,no-rule}
     upload "$1/bucket"
@@ -126,7 +126,26 @@ check_stores() { # STORE...
     done
 }
 
-# Starts OpenBao, and writes the files of the manual's Secret `vault` to the directory of that name.
+# Prints the chart's settings for the keystore of `start_vault`.
+keystore_settings() {
+    cat <<END
+config:
+  keystore:
+    vault:
+      endpoint: https://$address:8200
+      prefix: my-minio
+      approle: { id: "\${VAULT_ROLE_ID}", secret: "\${VAULT_SECRET_ID}" }
+      tls: { ca: /vault/ca.crt }
+env:
+  - { name: VAULT_ROLE_ID, valueFrom: { secretKeyRef: { name: vault, key: role-id } } }
+  - { name: VAULT_SECRET_ID, valueFrom: { secretKeyRef: { name: vault, key: secret-id } } }
+volumeMounts: [{ name: vault, mountPath: /vault }]
+pod:
+  volumes: [{ name: vault, secret: { secretName: vault } }]
+END
+}
+
+# Starts OpenBao, and writes the files for the Secret `vault` to the directory of that name.
 start_vault() {
     mkdir vault
     kes identity new --key vault.key --cert vault/ca.crt --ip "$address"
@@ -163,7 +182,7 @@ create_tenant_with_kes() { # SETTINGS
             policy: {minio: {allow: ["/v1/key/*", "/v1/status", "/v1/api"], identities: [$client]}},
             keystore: {vault: {approle: {$id, $secret}, tls: {ca: "/tmp/kes/ca.crt"}}}}' >kes/server-config.yaml
     kubectl -n tenant create secret generic kes --from-file kes
-    create_tenant "$(block_for tenant 'A tenant keeps its keystore' yaml)" 'export MINIO_KMS_AUTO_ENCRYPTION="on"'
+    create_tenant 'spec: {kes: {image: "registry.example.org/keswick:next"}}' 'export MINIO_KMS_AUTO_ENCRYPTION="on"'
 }
 
 # Creates a store that encrypts with a static key. Except for a tenant, its specification is saved in STORE.json.
@@ -177,9 +196,11 @@ create_store_with_static_key() { # STORE NAME:KEY
 }
 
 forward_port() {
+    local command
     [ -z "${forward_pid:-}" ] || { kill "$forward_pid" && wait "$forward_pid"; } 2>/dev/null || true
     retry 180 k exec keswick-0 -c kes -- /kes status --check live --insecure
-    daemon kubectl -n kms port-forward pod/keswick-0 7373
+    read -ra command < <(commands "$guide" "3. Save the cluster's ID" sh 1)
+    daemon "${command[@]}"
     forward_pid=$!
     export KES_SERVER=https://localhost:7373
     retry 60 kes status --check live
@@ -215,8 +236,8 @@ check_that_stores_exit() {
 scenario_minio() {
     prepare_release
     local store keystore audit failures next='image: {tag: next}'
-    keystore=$(commands "$minio_manual" '1. Install the cluster' yaml | sed "s/vault.vault.svc/$address/")
-    audit=$(commands "$manual" 'Turn on the audit log' yaml)
+    keystore=$(keystore_settings)
+    audit=$(guide_settings '{config: {audit: .config.audit}}')
     prepare_stores "${stores[@]}"
 
     step "a tenant keeps its keystore"
@@ -230,9 +251,9 @@ scenario_minio() {
     install_release 3 "$keystore" "$audit"
     forward_port
     prints my-tenant-key kes key ls
-    follow 'Connect a client' 1 >/dev/null
+    kes access grant my-app --keys 'my-app-*' --endpoints=https://keswick-{0,1,2}.keswick-nodes.kms.svc:7373 >/dev/null
     for store in "${stores[@]}"; do
-        follow_for "$store" '2. Grant access'
+        follow_for "$store" 'MinIO encrypts already'
         switch_store "$store"
         [ "$store" = tenant ] || start_uploads "$store"
     done
@@ -243,9 +264,9 @@ scenario_minio() {
     upgrade "$keystore" "$audit" 'config: {cluster: {migrate: true}}'
     until_restarted
     failures=$(wc -l <failed)
-    follow_for tenant '5. Move the keys into the cluster' 1
+    follow_for tenant 'Move the keys into the cluster' 1
     retry 180 mentions complete kes cluster status
-    follow_for tenant '5. Move the keys into the cluster' 2
+    follow_for tenant 'Move the keys into the cluster' 2
 
     step "an upgrade without the keystore, rendered as by Argo CD, fails no upload"
     helm get manifest keswick -n kms | k apply set-last-applied --create-annotation -f - >/dev/null
@@ -254,7 +275,7 @@ scenario_minio() {
     k apply -f rendered.yaml &>/dev/null
     until_restarted
     kill "$vault_pid"
-    for store in "${stores[@]}"; do follow_for "$store" '6. Protect the default key'; done
+    for store in "${stores[@]}"; do kes access grant "$store" >>/logs/manual.log; done
     check_stores "${stores[@]}"
     [ "$(wc -l <failed)" = "$failures" ]
     mentions 'create +my-plain-key' kes audit search --key my-plain-key "$(volume_of data-keswick-0)/audit" \
@@ -281,11 +302,11 @@ scenario_minio() {
     scale_stores 0
     follow 'Copy the snapshots' 1
     forward_port
-    retry 120 follow 'When all volumes are lost' 1
+    retry 120 follow_guide Restore 3
     check_that_stores_exit
     scale_stores 0
-    follow 'When all volumes are lost' 2
-    for store in "${stores[@]}"; do follow_for "$store" 'Stop MinIO for a restore'; done
+    follow_guide Restore 4
+    for store in "${stores[@]}"; do kes access grant "$store" --reuse >>/logs/manual.log; done
     scale_stores 1
     for store in "${stores[@]}"; do until_serving "$store"; done
     check_cluster 3
@@ -358,7 +379,7 @@ lose_each_secret() { # STORE
 scenario_losses() {
     prepare_release
     prepare_stores "${stores[@]}"
-    local store pod job jobs=()
+    local store job jobs=()
     local -A static_keys
 
     step "the stores switch from static keys, in restricted namespaces"
@@ -371,23 +392,13 @@ scenario_losses() {
         until_serving "$store"
         create_bucket "$store"
         MINIO_KMS_SECRET_KEY=${static_keys[$store]} paste_into bash "$(commands "$static_key_manual" 'Import the key')" >/dev/null
-        follow_for "$store" '2. Grant access'
+        follow_for "$store" 'MinIO encrypts already'
         switch_store "$store"
-        follow_for "$store" '6. Protect the default key'
-        prints 'uses the key server at https://127.0.0.1:7370' bash -euc "$(block_for "$store" '7. Check the store')"
+        kes access grant "$store" >>/logs/manual.log
+        prints 'uses the key server at https://127.0.0.1:7370' kes diagnose --store "$store"
         mc mb "$store/no-rule" >/dev/null
     done
     check_stores "${stores[@]}"
-
-    # The partition stands for the pods that a rolling update has not reached yet.
-    step "no pod is deleted if its replacement would be refused"
-    pod=$(kubectl -n tenant get pod minio-0 -o jsonpath='{.metadata.uid}')
-    kubectl -n tenant patch statefulset minio -p '{"spec": {"updateStrategy": {"rollingUpdate": {"partition": 1}},
-        "template": {"spec": {"initContainers": [{"name": "kes-sidecar", "securityContext": {"seccompProfile": null}}]}}}}' >/dev/null
-    fails_with 'violates PodSecurity' restart_pods tenant
-    prints_exactly "$pod" kubectl -n tenant get pod minio-0 -o jsonpath='{.metadata.uid}{.metadata.deletionTimestamp}'
-    reconcile_tenant
-    kubectl -n tenant patch statefulset minio -p '{"spec": {"updateStrategy": {"rollingUpdate": {"partition": 0}}}}' >/dev/null
 
     step "the Operator's chart overwrites the tenant's Secret with a root login"
     scale_store tenant 0
@@ -414,8 +425,8 @@ scenario_losses() {
 scenario_ways_back() {
     prepare_release
     prepare_stores tenant
-    local keystore migrate='config: {cluster: {migrate: true}}' title='5. Move the keys into the cluster'
-    keystore=$(commands "$minio_manual" '1. Install the cluster' yaml | sed "s/vault.vault.svc/$address/")
+    local keystore migrate='config: {cluster: {migrate: true}}' title='Move the keys into the cluster'
+    keystore=$(keystore_settings)
     start_vault >/dev/null
     create_tenant_with_kes "$keystore" >/dev/null
     k create secret generic vault --from-file vault >/dev/null
@@ -436,7 +447,7 @@ scenario_ways_back() {
         switch_store tenant
         check_stores tenant
     }
-    begin_step_5() {
+    begin_move() {
         switch_again
         kubectl -n tenant scale deployment/kes --replicas 0 >/dev/null
         upgrade_node "$keystore" "$migrate"
@@ -470,30 +481,30 @@ scenario_ways_back() {
     kubectl -n tenant rollout status --timeout 5m deployment/kes >/dev/null
     check_stores tenant
 
-    step "back before step 5"
-    follow_for tenant '2. Grant access'
+    step "back before the move"
+    follow_for tenant 'MinIO encrypts already'
     switch_again
     use_new_key before
     go_back tenant
 
     step "back before the cut-over"
-    begin_step_5
+    begin_move
     use_new_key during
     kes cluster migrate roll-back >/dev/null
     return_to_kes
 
     step "back after the cut-over"
-    begin_step_5
+    begin_move
     follow_for tenant "$title" 2
     use_new_key after
     migrate_back
     return_to_kes
 
-    step "back after step 6"
-    begin_step_5
+    step "back after the default key is protected"
+    begin_move
     follow_for tenant "$title" 2
     upgrade_node
-    follow_for tenant '6. Protect the default key'
+    kes access grant tenant >>/logs/manual.log
     use_new_key protected
     eval "$(grep -o 'kes key edit [^`]*' "$minio_manual" | sed s/minio-/tenant-/)" >/dev/null
     upgrade_node "$keystore" "$migrate"

@@ -3,8 +3,8 @@
 #
 #     cluster-tests/rigs/containers/kubernetes.sh KES PREVIOUS_KES MINIO MC BAO [SCENARIO...]
 #
-# The scenarios are upgrades, released, stopped, machines, quorum, scaling, recovery, certificates, login, minio, losses,
-# ways-back and secrets. By default, all run.
+# The scenarios are guide, upgrades, released, stopped, machines, quorum, scaling, recovery, certificates, login, minio,
+# losses, ways-back and secrets. By default, all run.
 # Kubernetes runs in the sandbox of sandbox.sh, without a registry. The image gets the program KES instead of compiling
 # it, and volumes are directories. Also needs micromamba, which installs Kubernetes and Helm from conda-forge.
 set -euo pipefail
@@ -13,7 +13,7 @@ root=$(realpath "$(dirname "$0")/../../..")
 [ $# -ge 5 ] || { sed -n '2,9s/^# \{0,1\}//p' "$0" >&2 && exit 2; }
 kes=$(realpath -e "$1") previous=$(realpath -e "$2") minio=$(realpath -e "$3") mc=$(realpath -e "$4") bao=$(realpath -e "$5")
 shift 5
-[ $# -gt 0 ] || set -- upgrades released stopped machines quorum scaling recovery certificates login minio losses ways-back secrets
+[ $# -gt 0 ] || set -- guide upgrades released stopped machines quorum scaling recovery certificates login minio losses ways-back secrets
 cd "$root"
 . cluster-tests/rigs/containers/sandbox.sh
 

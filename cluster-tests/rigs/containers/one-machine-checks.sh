@@ -1,8 +1,8 @@
-# Follows deploy/one-machine.md as a user who is not root. one-machine.sh runs this file in the sandbox.
+# Follows guide/one-machine.md as a user who is not root. one-machine.sh runs this file in the sandbox.
 set -euo pipefail
 : "${KES_ISOLATED:?}" "${KES_SANDBOX:?}"
 . cluster-tests/rigs/containers/checks.sh
-manual=$PWD/src/docs/deploy/one-machine.md
+manual=$PWD/src/docs/guide/one-machine.md handbook=$PWD/src/docs/deploy/containers.md
 
 if [ "$EUID" = 0 ]; then
     step "Docker, and a user of its group"
@@ -18,8 +18,7 @@ fi
 
 # Runs a block of the page, and leaves its output in ~/output.
 follow() { # TITLE [NUMBER]
-    commands "$manual" "$1" sh "${2:-}" |
-        sed "s/USER:PASSWORD@minio/admin:test-password@$address/; s/BUCKET/rule/; s/sse-kms minio-default/sse-kms $default_key/" >~/block
+    commands "$manual" "$1" sh "${2:-}" | sed "s/USER:PASSWORD@minio/admin:test-password@$address/" >~/block
     bash -euo pipefail ~/block >~/output 2>&1 || { cat ~/block ~/output && return 1; }
 }
 compose() { docker compose --progress quiet "$@"; }
@@ -83,12 +82,13 @@ add_files() {
     follow 'Add Keswick' 1
     commands "$manual" 'Add Keswick' yaml | write_compose_file
 }
-# Follows steps 5 and 6.
+# Follows step 5. Then removes the rule of one bucket, so that only MinIO's own settings encrypt its objects.
 finish() {
     retry 120 mc cat store/rule/old
-    follow 'Add Keswick' 4
+    diagnose 'Add Keswick' 4
+    for bucket in rule auto; do prints "$default_key" mc encrypt info "store/$bucket"; done
+    mc encrypt clear store/auto >/dev/null
     check_store first
-    diagnose 'Add Keswick' 5
 }
 add_keswick() {
     add_files
@@ -117,7 +117,8 @@ life_cycle() {
     [ "$count" -le 12 ]
     start_minio
     add_keswick
-    grep -q "^critical .*$(grep -oP '`critical`, with `\K[^…]+' "$manual")" ~/output
+    finding=$(grep -oP 'reported with `\K[^…]+' "$manual")
+    grep -qF "$finding" ~/output
 
     step "the node has its ID, an audit log, a protected key, a snapshot, and no port"
     grep -q '^  id:' kes-cluster/node1/config.yml
@@ -173,12 +174,11 @@ life_cycle() {
 
     step "the upgrade, the way back, and the upgrade again"
     follow Upgrade 1
-    follow Upgrade 2
     [ "$(version)" != "$released" ]
     check_store upgraded
-    follow Upgrade 3
-    [ "$(version)" = "$released" ]
     follow Upgrade 2
+    [ "$(version)" = "$released" ]
+    follow Upgrade 1
     [ "$(version)" != "$released" ]
     check_store upgraded-again
 
@@ -225,7 +225,7 @@ static_key() {
     start_minio
     add_files
     follow 'Add Keswick' 2
-    MINIO_KMS_SECRET_KEY=$static_key follow 'MinIO has a static key'
+    MINIO_KMS_SECRET_KEY=$static_key manual=$handbook follow 'MinIO has a static key'
     if starts_again; then fail "MinIO starts with a static key and a key server"; fi
     cp compose.yml ~/both.yml
     sed -i 's/MINIO_KMS_SECRET_KEY/# &/' compose.yml
@@ -245,13 +245,13 @@ static_key() {
     cp ~/switched.yml compose.yml
     compose up -d
     check_store again
-    diagnose 'Add Keswick' 5
+    diagnose 'Add Keswick' 4
 }
 
 host_network() {
     step "a MinIO in the host's network"
     address=$(docker network inspect -f '{{(index .IPAM.Config 0).Gateway}}' bridge)
-    mapfile -t lines < <(commands "$manual" "MinIO uses the host's network" yaml)
+    mapfile -t lines < <(commands "$handbook" "MinIO uses the host's network" yaml)
     start_minio 'network_mode: host'
     own_settings+=("${lines[1]}")
     add_files
@@ -263,7 +263,7 @@ host_network() {
 
 [ $# != 0 ] || set -- life-cycle lost-files static-key host-network
 for scenario; do
-    # The commands of the page reach MinIO at this address, and use this default key.
+    # The commands of the page reach MinIO at this address, and give it this default key.
     address=minio default_key=minio-default static_key=''
     [ "$scenario" != "$1" ] || follow 'Build the image'
     "${scenario//-/_}"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests deploy/one-machine.md with a real Docker engine, in the sandbox of sandbox.sh. The image gets the program KES instead
+# Tests guide/one-machine.md with a real Docker engine, in the sandbox of sandbox.sh. The image gets the program KES instead
 # of compiling it. RELEASED_KES is the program from which it upgrades. The exit code is 77 if the sandbox can't start.
 # Usage: cluster-tests/rigs/containers/one-machine.sh KES MINIO MC RELEASED_KES [life-cycle|lost-files|static-key|host-network]...
 set -euo pipefail
