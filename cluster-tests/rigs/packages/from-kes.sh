@@ -81,7 +81,7 @@ cluster() {
 
     for number in 1 2 3 6; do boot $number; done
     follows $page '2. Start the cluster in front of Vault'
-    [ "$(grep -cF "$(jq -r .plaintext dek.json)" last.log)" = 2 ] || fail "the cluster has another key"
+    [ "$(grep -oF "$(jq -r .plaintext dek.json)" last.log | wc -l)" = 2 ] || fail "the cluster has another key"
     as_admin
 }
 
