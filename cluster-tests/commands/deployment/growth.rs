@@ -107,7 +107,11 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
 
 #[test]
 fn the_printed_commands_for_hosts_are_those_of_the_manual() {
-    let manual = include_str!("../../../src/docs/deploy/cluster.md");
+    let manual = concat!(
+        include_str!("../../../src/docs/guide/production.md"),
+        include_str!("../../../src/docs/guide/run.md"),
+        include_str!("../../../src/docs/deploy/cluster.md"),
+    );
     let printed = NewCluster::init(1)
         .succeeds("kes init --hosts a.test; kes cluster add --files-only --host b.test node2")
         .replace("=FILE", "=keswick.deb")

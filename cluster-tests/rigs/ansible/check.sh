@@ -4,12 +4,17 @@
 #     cluster-tests/rigs/ansible/check.sh KES PREVIOUS-KES MINIO MC OPENBAO [JOB]...
 #     cluster-tests/rigs/ansible/check.sh KES
 #
-# All paths are absolute. Without a JOB, all of them run. The installation and the upgrade always come first. The second form
-# only installs KES, and changes a setting.
+# All paths are absolute. Without a JOB, all of them run. The job `guide` is guide.sh, which has its own hosts. The installation and
+# the upgrade come before the other jobs. The second form only installs KES, and changes a setting.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
+if [ -z "${KES_ISOLATED:-}" ] && [[ $# == 5 || " ${*:6} " == *' guide '* ]]; then
+    cluster-tests/rigs/ansible/guide.sh "$1" "$3" "$4"
+    [ "${*:6}" != guide ] || exit 0
+fi
 . cluster-tests/rigs/common/manual-blocks.sh
 . cluster-tests/rigs/ansible/hosts.sh
+. "$root/cluster-tests/rigs/ansible/follow.sh"
 : "${KES_ISOLATED:?}"
 ln -s "$1" bin/kes
 pack "$1" new.deb
@@ -38,16 +43,6 @@ state() {
     sha256sum host?/root/etc/kes/*
     for number in "${!containers[@]}"; do on "$number" systemctl show -P MainPID kes; done
 }
-# Runs the numbered blocks of a section of the manual, or all of them, with the hosts and paths of this test.
-follow() { # PAGE TITLE [NUMBER]...
-    local number numbers=("${@:3}") script
-    mkdir -p mnt/{backup,safe}
-    script=$(for number in "${numbers[@]:-0}"; do commands "$root/src/docs/$1" "$2" sh "$number" || exit; done)
-    script=$(sed -E "s,node([0-9]|\{1\.\.3\})\.example\.org,10.77.0.1\1,g; s,backup\.example\.org,10.77.0.16,; s,2026-12-01-120000,${copy:-},; s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,
-        s,keswick\.deb,${package:-new.deb},; s,keswick-former\.deb,old.deb,; s,^ansible-playbook,& -e kes_pause=0," <<<"$script")
-    RSYNC_RSH="ssh -F $work/ssh.conf" paste_into "${shell:-bash}" "$script" </dev/null 2>&1 | tee -a all.log >last.log
-}
-follows() { follow "$@" || fail "$*: $(tail -n 20 last.log | cut -c 1-700)"; }
 changes_no_host() { # COMMAND...
     local before
     before=$(state)
@@ -56,8 +51,6 @@ changes_no_host() { # COMMAND...
 }
 are_equal() { for number; do diff -r "kes-cluster/node$number" "host$number/root/etc/kes"; done; }
 set_in_cluster() { sed -i "s|^cluster:|&\n  $1|" kes-cluster/node?/config.yml; }
-# shellcheck source=/dev/null
-as_admin() { . kes-cluster/admin.env; }
 healthy() { kes cluster status --wait --json 2>/dev/null; }
 new_data_key() { kes key create "key-$1" && kes key dek "key-$1" >"key-$1.json"; }
 decrypts() {
@@ -71,7 +64,7 @@ has_restarted_last() { # NODE
 
 installation() {
     for number in 1 2 3; do boot $number; done
-    package=$first_package follows deploy/cluster.md 'Bootstrap a cluster'
+    package=$first_package follows guide/production.md '2. Start the nodes'
     grep -q 'ansible-playbook -i kes-cluster/inventory.yml' last.log
     as_admin
     are_equal 1 2 3
@@ -101,7 +94,7 @@ stop_load() { [ -z "$load" ] || { kill "$load" && wait "$load" && load=; } || fa
 upgrade() {
     local before
     before=$(healthy)
-    follows operate/upgrades.md 'Upgrade a cluster'
+    follows guide/run.md Upgrade
     has_restarted_last "$(jq -r .leader <<<"$before")"
     follows operate/upgrades.md Downgrade
     healthy | jq -e --argjson old "$before" 'all(.members[]; .version == $old.members[0].version)'
@@ -164,7 +157,7 @@ renewal() {
     kes identity new --force --ip 10.77.0.11 --key untrusted/node1/server.key --cert untrusted/node1/server.crt node1 >/dev/null
     directory=untrusted changes_no_host stops_with 'does not trust the new certificate' deploy
 
-    follows operate/certificates.md 'Renew certificates'
+    follows guide/run.md 'Renew certificates' 1 2 3
     are_equal 1 2 3
 }
 
@@ -201,7 +194,7 @@ growth() {
 
 lost_host() {
     destroy 3 && boot 3
-    follows operate/members.md 'Replace a member' 1 2
+    follows guide/run.md 'Replace a node'
     changes_no_host succeeds deploy -e kes_replace=node3
     [ "$(grep -c ' changed=0 ' last.log)" = 3 ] || fail "the second run reports changes"
     are_equal 1 2 3
@@ -374,7 +367,7 @@ missing_routes() {
 restore() {
     stop_load
     boot 6
-    follows operate/backup.md 'Set up the backup' 1 2
+    follows guide/production.md '4. Set up the backup' 1
     kes access grant leaky --keys 'key-*' && kes access grant alice --preset admin && rm -r alice-access
     kes key rotate minio-default && echo last | mc pipe --quiet store/bucket/last
     new_data_key last
@@ -388,11 +381,12 @@ restore() {
     retry 240 has_later_copy
     chroot --userspec=admin host6/root grep -Eq '^kes_backup_last_success_timestamp_seconds.* [1-9]' /var/cache/kes-backup/kes-backup.prom
 
-    follows operate/backup.md 'Set up the backup' 3 5
+    follows guide/production.md '4. Set up the backup' 2
+    follows operate/backup.md 'Copy the audit logs'
     # The search exits with 1 if an earlier job has killed a node, because that leaves a gap in its log.
     { kes audit search mnt/safe/audit-* || true; } >audit.txt
     grep -q 'create  *key-last' audit.txt
-    if ! follow operate/backup.md 'Set up the backup' 4; then
+    if ! follow guide/production.md '4. Set up the backup' 3; then
         grep -q "opens only with service 'bao'" last.log
         cp -a mnt host1/root/srv
         prints Opened on 1 kes backup --check /srv/mnt/backup --from /srv/mnt/safe/"$(cd mnt/safe && echo 2*)"/kes-cluster --config /etc/kes/config.yml
@@ -404,9 +398,12 @@ restore() {
 
     for number in 1 2 3; do destroy $number && boot $number; done
     rm -r kes-cluster
-    # The other blocks need hosts with MinIO. `rigs/object-store/distributed.py` runs them.
-    copy=$(cd mnt/safe && echo 2*) follows operate/restore.md 'Restore a snapshot' 2 3 4 5
+    # The other blocks need hosts with MinIO. guide.sh runs them.
+    for title in '2. Fetch the backup' '3. Write the files of the nodes' '4. Restore the snapshot'; do
+        copy=$(cd mnt/safe && echo 2*) follows guide/restore.md "$title"
+    done
     grep -q 'kes access grant alice --preset admin' last.log
+    follows guide/restore.md '5. Check keys and access'
     changes_no_host succeeds restore
     # shellcheck source=/dev/null
     (. leaky-access/env && ! kes key dek key-last) || fail "the revoked client is back"
@@ -417,6 +414,7 @@ restore() {
 }
 
 for job in "${chosen[@]}"; do
+    [ "$job" != guide ] || continue
     step "$job"
     "$job"
     decrypts

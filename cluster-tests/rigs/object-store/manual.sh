@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows connect/object-stores.md, deploy/minio.md and deploy/from-static-key.md word for word:
+# Follows deploy/from-static-key.md, and the steps of guide/production.md that need no hosts, with a single MinIO:
 #
 #     cluster-tests/rigs/object-store/manual.sh KES MINIO MC
 set -euo pipefail
@@ -24,19 +24,36 @@ follow() { # PAGE TITLE
     eval "$code"
 }
 
-encrypt_a_bucket() {
-    for title in "Start three nodes" "Give the object store access"; do follow connect/object-stores.md "$title"; done
-    echo "-- MinIO does not start without its variables"
-    start=$(commands "$root/src/docs/connect/object-stores.md" "Start the object store")
-    (cd kes-cluster && timeout 120 bash -c "${start/mc ready store/wait}") 2>refusal
-    grep 'MINIO_KMS_KES_ENDPOINT: parameter null or not set' refusal
+start_nodes() {
+    for n in 1 2 3; do kes server --config "kes-cluster/node$n/config.yml" >>"node$n.log" 2>&1 & done
+    # shellcheck source=/dev/null
+    . kes-cluster/admin.env
+    kes cluster status --wait
+}
+start_cluster() {
+    kes init --nodes 3
+    start_nodes
+    export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MC_HOST_store=http://admin:test-password@127.0.0.1:9000
+}
 
-    follow connect/object-stores.md "Start the object store"
-    follow connect/object-stores.md "Store an encrypted object" | tee output
-    grep -q 'SSE-KMS (arn:aws:kms:minio-default)' output
+encrypt_a_bucket() {
+    start_cluster
+    kes key create minio-default
+    kes access grant minio --keys 'minio-*' --preset object-store
+    # The wait below counts only keys. A snapshot with this key also has MinIO's identity.
+    kes key create after-the-grant
+    # shellcheck source=/dev/null
+    . minio-access/env
+    start_store
+    mc mb store/bucket
+    mc encrypt set sse-kms minio-default store/bucket
+    echo hello | mc pipe store/bucket/hello
+    mc stat store/bucket/hello | grep -F 'SSE-KMS (arn:aws:kms:minio-default)'
+    kes diagnose --store store | tee output
     grep -q '^No problems found' output
-    # Limit the command of the manual to the children of this shell.
-    eval "$(grep -o 'pkill -f [^`]*' "$root/src/docs/connect/object-stores.md") --parent $$"
+
+    echo "-- the first node stops"
+    kill %1
     wait %1
     [ "$(mc cat store/bucket/hello)" = hello ]
 
@@ -48,37 +65,23 @@ encrypt_a_bucket() {
     rm -r kes-cluster/node*/data
     mv kes-cluster kept
     kes init --from kept/kes-cluster
-    for n in 1 2 3; do kes server --config "kes-cluster/node$n/config.yml" >>"node$n.log" 2>&1 & done
-    kes cluster status --wait
+    start_nodes
     snapshots=(kept/*.snapshot)
     kes cluster snapshot restore "${snapshots[-1]}"
     start_store
     [ "$(mc cat store/bucket/hello)" = hello ]
 }
 
-# Follows a step of deploy/minio.md. Steps 2 and 3 run without systemd, which `rigs/packages/check-service.sh` has.
-production_step() { # NUMBER
-    local page=$root/src/docs/deploy/minio.md
-    case $1 in
-    2)
-        [ -e sidecar.log ] || { kes sidecar minio-access >sidecar.log 2>&1 & }
-        until grep -qs 'up and running' sidecar.log; do sleep 0.1; done
-        ;;
-    3)
-        commands "$page" "3. Start MinIO" properties >service.env
-        commands "$page" "3. Start MinIO" ini | sed -n 's/^Environment=//p' >>service.env
-        sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >>service.env
-        export MINIO_CONFIG_ENV_FILE=service.env
-        ;;
-    *) follow deploy/minio.md "$(sed -n "/^## $1\. /s/## //p" "$page")" ;;
-    esac
-}
+# Does step 5 of the guide without systemd. `rigs/ansible/guide.sh` follows that step on hosts.
+connect_minio() {
+    local page=$root/src/docs/guide/production.md
+    [ -e sidecar.log ] || { kes sidecar minio-access >sidecar.log 2>&1 & }
+    until grep -qs 'up and running' sidecar.log; do sleep 0.1; done
 
-# Follows the links from a section of deploy/from-static-key.md to the steps of deploy/minio.md.
-follow_links() { # TITLE
-    local number numbers
-    numbers=$(sed -n "/^## $1/,/^## /s/.*(minio\.md#\([0-9]\)-.*/\1/p" "$root/src/docs/deploy/from-static-key.md")
-    for number in $numbers; do production_step "$number"; done
+    commands "$page" "On each MinIO host" properties >service.env
+    commands "$page" "On each MinIO host" ini | sed -n 's/^Environment=//p' >>service.env
+    sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >>service.env
+    export MINIO_CONFIG_ENV_FILE=service.env
 }
 
 # Creates two buckets without a rule, and two whose rules the manual must not replace.
@@ -106,15 +109,12 @@ check_production() { # DEFAULT_KEY
 }
 
 set_up_for_production() {
-    follow connect/object-stores.md "Start three nodes"
-    # shellcheck source=/dev/null
-    . kes-cluster/admin.env
-    kes cluster status --wait
-    export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MC_HOST_store=http://admin:test-password@127.0.0.1:9000
-    for step in 1 2 3; do production_step "$step"; done
+    start_cluster
+    follow guide/production.md "3. Create the key and grant access"
+    connect_minio
     start_store
     create_buckets
-    for step in 4 5 6; do production_step "$step"; done
+    follow guide/production.md "6. Check the result"
     check_production minio-default
 }
 
@@ -135,17 +135,13 @@ use_static_key() {
 switch_minio() {
     follow deploy/from-static-key.md "Switch MinIO"
     unset MINIO_KMS_SECRET_KEY
-    follow_links "Switch MinIO"
+    connect_minio
 }
 
 # Starts a cluster, and lets MinIO write an object and a user with a static key.
 prepare_static_key() { # NAME
-    follow connect/object-stores.md "Start three nodes"
-    # shellcheck source=/dev/null
-    . kes-cluster/admin.env
-    kes cluster status --wait
+    start_cluster
     static_key=$1:$(head -c 32 /dev/urandom | base64)
-    export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MC_HOST_store=http://admin:test-password@127.0.0.1:9000
     use_static_key
     start_store
     mc mb store/bucket
@@ -182,7 +178,7 @@ move_a_static_key() {
     reads alice:alice-secret old
     write new
     create_buckets
-    follow_links "Finish the set-up"
+    follow guide/production.md "6. Check the result"
     check_production my.key
     stop_store
     echo "-- the way back"
