@@ -62,6 +62,12 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
         "{reused}"
     );
     cluster.succeeds(&as_app("kes key dek app-1"));
+
+    // In another folder, the grant can't find that API key.
+    let elsewhere = format!("mkdir -p elsewhere; cd elsewhere; {GRANT}");
+    cluster.fails(&format!("{elsewhere} --reuse"), "no API key in");
+    let further = cluster.output(&elsewhere);
+    assert!(further.contains("so it has a new API key"), "{further}");
 }
 
 #[test]

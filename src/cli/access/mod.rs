@@ -109,7 +109,8 @@ fn note_how_to_grant_again(policy: &PolicyResponse) {
         .map(|(option, value)| format!("{option} {}", system::SHELL.word(value)))
         .collect::<Vec<_>>();
     print_note(&format!(
-        "to give the same access back, grant it with its former '--api', if any, and with: {}",
+        "to give the same access back, grant it with '--reuse' for the same API key, with its \
+         former '--api', if any, and with: {}",
         options.join(" ")
     ));
 }

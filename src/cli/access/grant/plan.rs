@@ -85,6 +85,13 @@ impl Grant<'_> {
         };
 
         let has_policy = policy.is_some();
+        if has_policy && credentials.is_new && self.args.reuse {
+            return Err(self.refused(&format!(
+                "there is no API key in '{}' to reuse. Run this command in the folder that \
+                 contains the application's directory, or leave out '--reuse' for a new API key",
+                self.directory.display()
+            )));
+        }
         if credentials.is_new {
             self.inherit_settings(&mut credentials, &servers, has_policy)?;
         }

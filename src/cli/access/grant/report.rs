@@ -104,6 +104,12 @@ impl Grant<'_> {
                     "with these files, MinIO would have no KMS. If the client is MinIO, repeat \
                      this command with '--default-key' and its MINIO_KMS_KES_KEY_NAME",
                 );
+            } else if plan.credentials.is_new && self.args.out.is_none() {
+                print_note(&format!(
+                    "there was no directory '{}' here, so it has a new API key, and none of the \
+                     former settings. The application's other API keys keep their access",
+                    self.directory.display()
+                ));
             }
             return;
         }
