@@ -23,6 +23,7 @@ pub(crate) struct Member {
 
 impl Member {
     const READY: &str = "ready";
+    const NO_RESPONSE: &str = "no response";
 
     fn new(name: &str, report: &NodeReport, observations: &Observations<'_>) -> Self {
         let role = report.cluster.as_ref().map(|facts| {
@@ -58,6 +59,10 @@ impl Member {
     pub(crate) fn is_ready(&self) -> bool {
         self.state == Self::READY
     }
+
+    pub(crate) fn responds(&self) -> bool {
+        self.state != Self::NO_RESPONSE
+    }
 }
 
 /// Returns all known members by name, including those that don't respond.
@@ -67,7 +72,7 @@ pub(crate) fn members(observations: &Observations<'_>) -> Vec<Member> {
         .into_iter()
         .map(|name| Member {
             name: name.to_owned(),
-            state: "no response".to_owned(),
+            state: Member::NO_RESPONSE.to_owned(),
             ..Member::default()
         });
     let mut members = observations

@@ -7,6 +7,7 @@ use crate::Overview;
 use crate::applications::Application;
 use crate::findings::is_gap;
 use crate::keys::{Key, Keys};
+use crate::servers::Member;
 use crate::time::Period;
 
 /// Number of keys that a [`Problem`] names.
@@ -201,6 +202,10 @@ impl Overview {
             None if is_failing => (Status::Bad, "none confirmed".to_owned()),
             None => (Status::Attention, "none confirmed".to_owned()),
         };
+        // A member that doesn't respond may have a snapshot with the missing keys.
+        if backup.keys_without_snapshot > 0 && !self.members.iter().all(Member::responds) {
+            return Summary::new(status, headline, "not all members report their snapshots");
+        }
         Summary::new(status, headline, backup_details(backup))
     }
 

@@ -109,8 +109,9 @@ fn an_api_that_is_not_loaded_and_an_unusable_key_of_the_aws_clients_show() {
     const GRANT: &str = "kes access grant app --keys 'app*' --api aws";
     let (cluster, server) = NewCluster::running();
     cluster.fails(GRANT, "First turn the AWS KMS API on");
-    let not_loaded = ["`aws_kms` on, but the cluster uses off", "run 'kes reload'"];
-    assert_shows(&screen(&cluster, ":", 1), &not_loaded);
+    let not_loaded = screen(&cluster, ":", 1);
+    assert_shows(&not_loaded, &["`aws_kms` on, but the cluster uses off"]);
+    cluster.succeeds("{ kes diagnose || :; } | grep \"run 'kes reload'\"");
 
     server.reload();
     screen(&cluster, GRANT, 0);
@@ -146,7 +147,11 @@ fn a_dead_member_hides_no_key_and_a_dead_cluster_is_not_seen() {
     cluster.until_printed("kes overview", "my-key");
     assert_shows(
         &screen(&cluster, "true", 1),
-        &["warning node1:", "2 of 3 ready node1 (no response),"],
+        &[
+            "warning node1:",
+            "2 of 3 ready node1 (no response),",
+            "not all members report their snapshots",
+        ],
     );
 
     servers[1].kill();
