@@ -99,7 +99,6 @@ grep -qx AWS_CA_BUNDLE=/etc/billing-access/servers.crt billing-access/aws.env
 cmp billing-access/apikey mnt/safe/*/billing-access/apikey
 prints '^billing .* decrypt,describe,encrypt,generate,rewrap' follow '7. See and change who has access' 1
 follow '7. See and change who has access' 2 >/dev/null
-kes key create receipts
 wait_for client env "${bao[@]}" encrypt receipts c2VjcmV0 >/dev/null
 
 step "a revocation"
