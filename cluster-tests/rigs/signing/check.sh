@@ -53,13 +53,13 @@ timeout 900 python "$checkout/cluster-tests/rigs/signing/every_type.py" "http://
 step "cosign, with the leader killed after the keys are created"
 keys=(hashivault://images "awskms://${KES_SERVER#https://}/alias/charts")
 for index in 0 1; do
-    KEY=${keys[index]} follow 'Sign with cosign' 2
+    KEY=${keys[index]} follow 'Sign with cosign' 1
     mv cosign.pub "$index.pub"
 done
 kill_node "$leader"
 wait_for kes key create --if-missing after-election
 for index in 0 1; do
-    KEY=${keys[index]} follow 'Sign with cosign' 3
+    KEY=${keys[index]} follow 'Sign with cosign' 2
     jq -e '.verificationMaterial.tlogEntries == null' release.bundle >/dev/null
     cosign verify-blob --insecure-ignore-tlog --key "$index.pub" --bundle release.bundle release.tar
     rejects 'verif' cosign verify-blob --insecure-ignore-tlog --key "${keys[index]}" --bundle release.bundle release.pub
