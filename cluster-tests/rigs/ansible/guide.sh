@@ -181,7 +181,7 @@ for part in installation nodes_and_backup connection routine restore; do
 done
 
 step "every block was followed"
-awk '/^ *```/ { in_block = !in_block; code = in_block && $1 != "```text"; indent = index($0, "`"); next } code { print substr($0, indent) }' \
-    "$root"/src/docs/guide/{production,run,restore}.md >wanted
+awk '/^ *```/ { in_block = !in_block; code = in_block && $1 != "```text"; indent = index($0, "`"); next }
+    code { print substr($0, indent) }' "$root"/src/docs/guide/{production,run,restore}.md >wanted
 ! grep -vxFf followed wanted || fail "nothing has followed these lines"
 step "all of it works"
