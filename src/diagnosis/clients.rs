@@ -161,6 +161,9 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
             "find out whether the client is meant to do this. If not, correct or stop it, and \
              change no policy. If so, see 'KesRequestsDenied' in repair/alerts.md"
         }
+        Kind::RejectedCertificate if problem.message.contains("unknown authority") => {
+            "add the client's CA, or its self-signed certificate, to `tls.ca` on every server"
+        }
         Kind::RejectedCertificate | Kind::ExpiredCertificate => {
             "renew the client's certificate with the same private key, which keeps its identity"
         }

@@ -295,7 +295,8 @@ fn audit_failure(report: &NodeReport) -> Option<Finding> {
 
 fn audit_changes(report: &NodeReport) -> Option<Finding> {
     let message = "another process has changed or deleted its audit log in the last 24 hours";
-    let action = "run 'kes audit verify' on the node; see 'KesAuditLogChanged' in repair/alerts.md";
+    let action = "on the node, run 'kes audit verify' with the log's directory, not with one file; \
+                  see 'KesAuditLogChanged' in repair/alerts.md";
     (report.audit.as_ref()?.foreign_changes > 0)
         .then(|| Finding::new(Warning, "audit_changed", message, action))
 }

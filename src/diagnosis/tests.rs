@@ -303,6 +303,20 @@ fn a_denial_is_counted_for_its_client_and_not_taken_for_a_missing_rule() {
 }
 
 #[test]
+fn a_client_certificate_of_an_unknown_ca_needs_no_renewal() {
+    let mut node = healthy("a");
+    node.clients.push(ClientProblemSummary {
+        kind: ClientProblemKind::RejectedCertificate,
+        message: "x509: certificate signed by unknown authority".to_owned(),
+        ..ClientProblemSummary::default()
+    });
+    let others = ["b", "c"].map(|name| (name, Some(healthy(name))));
+
+    let rejection = &findings_of([survey(node, others)])[0];
+    assert!(rejection.action.contains("`tls.ca`"));
+}
+
+#[test]
 fn a_missing_backup_and_a_failed_voter_are_not_routine() {
     let shown = |third: Option<NodeReport>| {
         let survey = survey(healthy("a"), [("b", Some(healthy("b"))), ("c", third)]);

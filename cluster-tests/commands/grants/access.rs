@@ -71,6 +71,15 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
 }
 
 #[test]
+fn a_custom_policy_is_not_listed_as_if_it_had_no_keys() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(
+        r#"echo '{"allow": ["/v1/key/decrypt/*"]}' | kes policy create app -
+        kes access ls | grep '^app  *custom  *(see policy)'"#,
+    );
+}
+
+#[test]
 fn a_grant_takes_over_no_policy_identity_or_directory() {
     let (cluster, _server) = NewCluster::running();
     cluster.succeeds(&format!(

@@ -31,10 +31,15 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     }
 
     let rows = applications.iter().map(|application| {
+        let keys = match application.preset {
+            // An empty cell would suggest that the policy allows no key.
+            Some("custom") => "(see policy)".to_owned(),
+            _ => [&application.keys[..], &application.kv].concat().join(","),
+        };
         [
             application.name.clone(),
             application.preset.unwrap_or("(no policy)").to_owned(),
-            [&application.keys[..], &application.kv].concat().join(","),
+            keys,
             application.identities.len().to_string(),
             application.login_roles.join(","),
         ]

@@ -29,7 +29,7 @@ const REMARKS_MAX: usize = 100;
 const LONG_STOP_SECONDS: i64 = 10 * 60;
 
 const WRONG_CLOCK: &str = "the server's clock was set back, so records of this period may have \
-                           other times; search without '--since' and '--until'";
+                           other times, which '--since' and '--until' can miss";
 
 /// Prefilter for the records of `kes cluster remove` and `replace`. It also matches a few other
 /// paths.
