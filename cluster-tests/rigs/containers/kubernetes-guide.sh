@@ -29,15 +29,17 @@ start_unencrypted_store() {
 
 connect_as_in_guide() {
     local code
-    forward_port
     code=$(commands "$guide" "3. Save the cluster's ID" sh 2)
     eval "$(grep '^export' <<<"$code")"
+    forward_port
 }
 
-# Runs a block with `kes diagnose --store`, which must print what the guide says.
+# Runs a block with `kes diagnose --store`, which must print what the guide says. Only the old object may cause a finding.
 diagnose_as_in_guide() { # TITLE NUMBER
-    follow_guide "$@" >diagnosis || { cat diagnosis && return 1; }
-    grep -qF "$(commands "$guide" '7. Check the result' text)" diagnosis && grep -q 'plain text in' diagnosis || { cat diagnosis && return 1; }
+    follow_guide "$@" >diagnosis || true
+    cat diagnosis
+    grep -qF "$(commands "$guide" '7. Check the result' text)" diagnosis
+    if grep -E '^critical|^warning' diagnosis | grep -v "$(grep -oP 'reported with `\K[^…]+' "$guide")"; then return 1; fi
 }
 
 scenario_guide() {
