@@ -253,6 +253,7 @@ scenario_minio() {
     prints my-tenant-key kes key ls
     kes access grant my-app --keys 'my-app-*' --endpoints=https://keswick-{0,1,2}.keswick-nodes.kms.svc:7373 >/dev/null
     for store in "${stores[@]}"; do
+        [ "$store" = tenant ] || kes key create "my-$store-key"
         follow_for "$store" 'MinIO encrypts already'
         switch_store "$store"
         [ "$store" = tenant ] || start_uploads "$store"
