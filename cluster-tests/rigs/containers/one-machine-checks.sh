@@ -123,7 +123,7 @@ life_cycle() {
     step "the node has its ID, an audit log, a protected key, a snapshot, and no port"
     grep -q '^  id:' kes-cluster/node1/config.yml
     prints minio-default kes audit search --key minio-default
-    fails_with 'deletion is not allowed' kes key rm minio-default
+    fails_with 'deletion is not allowed' kes key rm --yes minio-default
     [ -z "$(docker port "$(compose ps -q keswick)")" ]
     retry 180 sh -c 'docker compose run --rm kes cluster snapshot show "$(ls kes-snapshots/*.snapshot | tail -n 1)" | grep minio-default'
     follow 'Back up'
