@@ -109,7 +109,7 @@ connection() {
         install_editor "$number"
         # A second -t gives the editor a terminal, although this script has none.
         edit="s/minio1\./minio${number#2}./; s/ssh -t/&t/" follows $production 'On each MinIO host'
-        ! grep WARNING last.log || fail "host $number cannot use all nodes"
+        ! grep '^Warning:.*:7373' last.log || fail "host $number cannot use all nodes"
     done
     reads old
     follows $production 'Restart all hosts at once'
