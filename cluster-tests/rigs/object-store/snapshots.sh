@@ -55,7 +55,7 @@ retry 120 is_true "length == 3 and all(.state == \"verified\" and .path != \"$ol
 [ "$(mc cat backups/backups/kes/notes)" = notes ]
 mentions "s3://backups/kes/kes-.*\.snapshot$" snapshot ls
 "$kes" diagnose --bundle "$work/bundle.tar" >/dev/null || true
-! grep -aq "$BACKUP_SECRET_KEY" "$work/bundle.tar" "$work"/nodes/*.err || fail "the secret key was written to a file"
+! grep -aq "$BACKUP_SECRET_KEY" "$work/bundle.tar" "$work"/node?.log || fail "the secret key was written to a file"
 
 step "a hanging store delays no request"
 kill -STOP "$backups"
@@ -67,7 +67,7 @@ retry 120 has_all_keys
 
 step "a snapshot is saved by hand"
 follow ' save '
-mentions 'the object exists' follow ' save '
+mentions 'exists, and was not replaced' follow ' save '
 follow ' save ' 's/ save / save --force /'
 mentions 'before-upgrade$' follow ' ls '
 mentions 'no such object' snapshot show --config "$config" s3://backups/kes/missing
