@@ -98,7 +98,10 @@ stop_cluster
 rm -r "$work"/nodes/data?
 latest=$(scheduled 'map(select(.state == "verified")) | first | select(.bytes > 8 * 1024 * 1024).path')
 mentions 'enabled.*last' follow ' show ' "s|s3://.*|$latest|"
-start_cluster
+# The snapshots in the bucket keep the empty nodes from forming a cluster by themselves.
+for node in 1 2 3; do start_node "$node"; done
+retry 120 "$kes" cluster bootstrap
+until_ready 1 2 3
 follow ' restore ' "s|s3://.*|$latest|"
 "$kes" key decrypt during-the-outage "$(jq -r .ciphertext "$work/dek.json")" | grep -qF "$(jq -r .plaintext "$work/dek.json")"
 start_store
