@@ -372,7 +372,8 @@ restore() {
     kes key rotate minio-default && echo last | mc pipe --quiet store/bucket/last
     new_data_key last
     retry 240 prints 'without a snapshot: 0' kes cluster snapshot ls
-    kes access revoke leaky
+    # The exit code is 3 for some minutes after a replacement, because the former member cannot confirm.
+    kes access revoke leaky || [ $? = 3 ]
 
     # Only the timer copies the files.
     local revoked
