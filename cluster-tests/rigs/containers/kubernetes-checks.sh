@@ -520,6 +520,7 @@ scenario_secrets() {
     step "Secrets are rescued after the restore of a snapshot from before the rotation"
     pkill -KILL -f '^kes server --config kes-cluster'
     rm -r /data/outer/kes-cluster/node?/data
+    find /data/outer/kes-cluster -name '*.snapshot' -delete
     outer start_outer_nodes
     outer kes cluster snapshot restore before-rotation >/dev/null
     retry 180 grep 'the key ID went back' /logs/provider.log
