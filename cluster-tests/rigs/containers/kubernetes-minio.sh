@@ -369,7 +369,7 @@ lose_each_secret() { # STORE
         for entry in $entries; do
             case $1/$entry in
             chart/service.env) expected=stops ;;
-            */apikey | */env | */service.env | */tenant.env | */KES_SERVICE_* | */MINIO_KMS_KES_ENDPOINT) expected=works ;;
+            */.gitignore | */apikey | */env | */service.env | */tenant.env | */KES_SERVICE_* | */MINIO_KMS_KES_ENDPOINT) expected=works ;;
             *) expected=stops ;;
             esac
             restart_after_loss "$1" "$secret" "del(.data[\"$entry\"])" "$expected"
