@@ -6,6 +6,7 @@
 mod code_blocks;
 mod isolation;
 mod links;
+mod manual_size;
 mod profiles;
 #[path = "../proto/digest.rs"]
 mod proto_digest;
