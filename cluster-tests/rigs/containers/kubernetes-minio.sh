@@ -457,9 +457,9 @@ scenario_ways_back() {
     }
     # Creates a bucket with a key that KES has never seen.
     use_new_key() { # NAME
-        kes key create "minio$1"
+        kes key create "tenant-$1"
         mc mb "tenant/$1" >/dev/null
-        mc encrypt set sse-kms "minio$1" "tenant/$1" >/dev/null
+        mc encrypt set sse-kms "tenant-$1" "tenant/$1" >/dev/null
         mkdir "written/tenant/$1"
         upload "tenant/$1"
     }
