@@ -114,7 +114,7 @@ fn give_access(reader: &mut Reader<'_>) {
         users.contains("decrypt,describe,encrypt,generate,rewrap"),
         "{users}"
     );
-    reader.run_block(guide, "kes access grant billing --keys");
+    reader.run_block(guide, "kes key create receipts");
     reader.run_block(page, "kes access grant on-call");
     reader.run_block(page, "kes access grant alice");
     reader.assert_works(use_key);
