@@ -59,6 +59,18 @@ impl Keys {
         }
     }
 
+    /// Checks that this server can derive secrets from the key `name`. The check doesn't count as a
+    /// use of the key.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the key is missing, disabled or of another type, or can't be read.
+    pub async fn check_clients_key(&self, name: KeyName<'_>) -> Result<(), KeyError> {
+        let cached = self.load_for_server(name).await?;
+        self.check_use(cached.key(), /* client */ None)?;
+        Ok(())
+    }
+
     /// Checks that `client` is the admin if AWS KMS client secrets are derived from the key `name`.
     /// Reads the key if it is not cached. A keystore failure is reported as a failure of `call`.
     ///

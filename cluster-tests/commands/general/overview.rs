@@ -113,7 +113,12 @@ fn an_api_that_is_not_loaded_and_an_unusable_key_of_the_aws_clients_show() {
     assert_shows(&not_loaded, &["`aws_kms` on, but the cluster uses off"]);
     cluster.succeeds("{ kes diagnose || :; } | grep \"run 'kes reload'\"");
 
+    // The server checks the key for the overview, which must not count as a use of the key.
     server.reload();
+    cluster.until_printed("kes key ls", "aws-kms-clients");
+    screen(&cluster, ":", 0);
+    let description = cluster.succeeds("kes key info --json aws-kms-clients");
+    assert!(!description.contains("hmac"), "{description}");
     screen(&cluster, GRANT, 0);
 
     for (fault, state, repair) in [

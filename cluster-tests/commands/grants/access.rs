@@ -67,7 +67,10 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
     let elsewhere = format!("mkdir -p elsewhere; cd elsewhere; {GRANT}");
     cluster.fails(&format!("{elsewhere} --reuse"), "no API key in");
     let further = cluster.output(&elsewhere);
-    assert!(further.contains("so it has a new API key"), "{further}");
+    assert!(
+        further.contains("The new directory has a new API key"),
+        "{further}"
+    );
 }
 
 #[test]

@@ -16,7 +16,7 @@ use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::{redact_name, redact_urls};
 use keswick_cluster::SecretError;
 use keswick_crypto::signing::SignatureError;
-use keswick_keys::{Hmac, KeyError, USES};
+use keswick_keys::{KeyError, USES};
 use keswick_keystore::StoreError;
 use keswick_state_machine::VersionStage;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
@@ -147,17 +147,14 @@ fn explain_key(api: &Api, name: &str, error: &KeyError) -> Option<(ClientProblem
 /// Describes why the server can't derive the secrets of its AWS KMS clients from their key. Returns
 /// `None` if it can, if that API is off, or if the state of the key is unknown.
 pub(crate) async fn explain_clients_key(api: &Api) -> Option<String> {
-    // An edge server would add a request to the audit log of its central server.
+    // An edge server has no keys. Its central server reports this problem.
     if api.gateway.central().is_some() {
         return None;
     }
 
     let routes = api.routes.load_full();
     let name = KeyName::parse(&routes.aws()?.clients_key)?;
-    let request = Hmac {
-        message: Vec::new(),
-    };
-    let error = api.keys().hmac_for_server(name, request).await.err()?;
+    let error = api.keys().check_clients_key(name).await.err()?;
     explain_key(api, name.as_str(), &error).map(|(_, cause)| cause)
 }
 

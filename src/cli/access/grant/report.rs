@@ -106,7 +106,7 @@ impl Grant<'_> {
                 );
             } else if plan.credentials.is_new && self.args.out.is_none() {
                 print_note(&format!(
-                    "there was no directory '{}' here, so it has a new API key, and none of the \
+                    "'{}' did not exist here. The new directory has a new API key, and none of the \
                      former settings. The application's other API keys keep their access",
                     self.directory.display()
                 ));
