@@ -1,4 +1,4 @@
-//! Deletes the superseded copies that are no longer recent.
+//! Deletes the superseded copies that were last current over a week ago, except each month's last.
 //!
 //! `docs/operate/backup.md` and the help in `cli/backup/args.rs` describe this rule. The nodes' own
 //! retention is in `cluster/snapshot/schedule/retention.rs`.
@@ -14,7 +14,7 @@ use crate::event::{Event, Report};
 use crate::folder::{Folder, SnapshotName};
 use crate::index::Index;
 
-/// Time before the newest confirmed file in which all files are kept.
+/// Time before the newest confirmed file from which each state is kept.
 const RECENT_SECONDS: i64 = 7 * 24 * 3600;
 
 /// Prunes the files of each cluster in `path`. Returns the names of the deleted files.
@@ -45,22 +45,23 @@ fn obsolete_files<'a>(
     };
 
     let mut obsolete = Vec::new();
-    let mut later_month = None;
+    // The next later file without a state suffix.
+    let mut successor: Option<&SnapshotName> = None;
     // The next later file that stays, and whether it is known to be intact.
     let mut next_kept = None;
     for name in names {
-        let month = Some(month_of(name));
-        let is_last_of_month =
-            !name.state.is_kept() && std::mem::replace(&mut later_month, month) != month;
+        // A file is current until its successor is written, which takes weeks in a quiet cluster.
+        let is_expired = !name.state.is_kept()
+            && successor.replace(name).is_some_and(|successor| {
+                successor.time < confirmed.time - RECENT_SECONDS
+                    && month_of(successor) == month_of(name)
+            });
         let Some(file) = index.files.get(&name.name) else {
             continue;
         };
 
-        let is_old = name.time < confirmed.time - RECENT_SECONDS;
-        if is_old
+        if is_expired
             && file.is_superseded
-            && !name.state.is_kept()
-            && !is_last_of_month
             && let Some((next, is_checked)) = &mut next_kept
         {
             let path = folder.join(*next);
@@ -143,16 +144,19 @@ mod tests {
     }
 
     #[test]
-    fn only_an_old_superseded_file_before_an_intact_one_is_deleted() {
+    fn only_a_file_that_an_intact_one_has_superseded_a_week_ago_is_deleted() {
         for (files, deleted) in [
-            ("0301s 0312s 0313s 0320c", "0301 0312"),
-            ("0101s 0102s 0201s 0202m 0301s 0320c", "0101 0301"),
-            ("0301 0302u 0303sm 0304s 0320c", "0304"),
+            ("0301s 0312s 0313s 0320c", "0301"),
+            ("0301s 0320c", ""),
+            ("0301s 0302m 0320c", ""),
+            ("0101s 0102s 0201s 0202m 0301s 0302s 0320c", "0101 0301"),
+            ("0301 0302u 0303sm 0304s 0305s 0320c", "0304"),
             ("0301s 0302s 0303d 0320c", "0301"),
-            ("0301s 0320cd", ""),
-            ("0301s 0320cu", ""),
+            ("0301s 0302d 0320c", ""),
+            ("0301s 0302u 0320cd", ""),
+            ("0301s 0302u 0320cu", ""),
             ("0301s 0302c 0320", ""),
-            ("0301s 0320", ""),
+            ("0301s 0302s 0320", ""),
         ] {
             assert_eq!(pruned(files), deleted, "{files}");
         }

@@ -4,6 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::{Duration, Instant};
 
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
+use regex_lite::{Captures, Regex};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -14,9 +18,9 @@ use crate::harness::random::rng::Rng;
 use crate::harness::random::seed::{fault_seed, number_from_env};
 use crate::harness::server::{Server, output_within};
 use crate::harness::services::moto::Moto;
-use crate::harness::wait::WAIT_TIMEOUT;
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
-const STEPS: [&str; 19] = [
+const STEPS: [&str; 20] = [
     "create",
     "create",
     "rotate",
@@ -36,7 +40,17 @@ const STEPS: [&str; 19] = [
     "old-disk",
     "slow-bucket",
     "prune",
+    "quiet",
 ];
+
+/// Length of the quiet period that the step `quiet` adds to the calendar of the test.
+const QUIET_SECONDS: i64 = 9 * 24 * 3600;
+
+/// Start of that calendar: the first of a month, so that the rule for months saves no file at first.
+const CALENDAR_START: &str = "2030-01-01T00:00:00Z";
+
+/// Format of the time in the name of a snapshot.
+const NAME_TIME: &str = "%Y%m%dT%H%M%SZ";
 
 /// Prints everything that a restore must bring back, as a stream of JSON values.
 const WHOLE_STATE: &str = "kes key ls --deleted --json; kes identity ls --long --json
@@ -93,6 +107,18 @@ impl Fact {
     }
 }
 
+/// Matches the time in the name of a snapshot.
+fn name_time_pattern() -> Regex {
+    Regex::new(r"\d{8}T\d{6}Z").expect("a pattern")
+}
+
+/// Returns the first time in `name`.
+fn time_in(name: &str) -> Timestamp {
+    let text = name_time_pattern().find(name).expect("a time").as_str();
+    let time = DateTime::strptime(NAME_TIME, text).expect("a time");
+    Offset::UTC.to_timestamp(time).expect("a time")
+}
+
 struct Game {
     /// The process of each node, or `None` while the node is dead or removed.
     servers: [Option<Server>; 3],
@@ -105,6 +131,11 @@ struct Game {
     seen: BTreeMap<String, Vec<u8>>,
     /// Keys that the cluster has lost with an old disk. Only the folder has them.
     lost_keys: Vec<String>,
+    started_at: Timestamp,
+    /// For each quiet period, the time in the name of the last file before it.
+    quiet_after: Vec<Timestamp>,
+    /// Files that the job has confirmed since the last quiet period, and so in the last seven days.
+    confirmed: BTreeSet<String>,
     random: Rng,
     _folder: Mount,
     cluster: NewCluster,
@@ -112,6 +143,7 @@ struct Game {
 
 impl Game {
     fn start() -> Self {
+        let started_at = Timestamp::now() - SignedDuration::from_mins(1);
         let cluster = init(3);
         fs::create_dir(cluster.run.path("copies")).expect("created");
         let servers = [1, 2, 3].map(|node| Some(cluster.start(node)));
@@ -125,6 +157,9 @@ impl Game {
             granted: Vec::new(),
             seen: BTreeMap::new(),
             lost_keys: Vec::new(),
+            started_at,
+            quiet_after: Vec::new(),
+            confirmed: BTreeSet::new(),
             random: Rng::new(fault_seed()),
             _folder: Mount::tmpfs(&cluster.run.path("copies"), "size=8m"),
             cluster,
@@ -213,10 +248,74 @@ impl Game {
             .succeeds(&edit("/^    s3: /d; s|^#(    directory: )|\\1|"));
     }
 
+    /// Lets more than a week pass without a change, and then purges a key by mistake.
+    fn purge_after_quiet_week(&mut self, name: &str) {
+        self.complete_members();
+        self.cluster.succeeds(&format!("kes key create {name}"));
+        let last = until_complete(&self.cluster);
+
+        self.quiet_after.push(time_in(&last));
+        self.confirmed = BTreeSet::from([last.clone()]);
+        self.cluster.succeeds(&format!(
+            "kes key rm --force {name}; kes key purge --yes --skip-member-check {name}"
+        ));
+
+        // Wait for the verdict on the last file, without which no pruning would delete it.
+        let last = last.trim_start_matches("copies/");
+        wait_for("a verdict", WAIT_TIMEOUT, || {
+            self.cluster
+                .succeeds("kes key edit --description $RANDOM rotated");
+            until_complete(&self.cluster);
+            let index = self.json("cat copies/*.index.json");
+            (index["files"][last]["is_superseded"] != false).then_some(())
+        });
+        self.prune_by_calendar();
+    }
+
+    /// Replaces each time in `text` by its time in a calendar with the quiet periods.
+    fn with_calendar_times(&self, text: &str) -> String {
+        let start = CALENDAR_START.parse::<Timestamp>().expect("a time");
+        let replace = |found: &Captures<'_>| {
+            let time = time_in(&found[0]);
+            let periods = self.quiet_after.iter().filter(|last| **last < time);
+            let quiet = SignedDuration::from_secs(periods.map(|_| QUIET_SECONDS).sum());
+            let moved = start + time.duration_since(self.started_at) + quiet;
+            moved.strftime(NAME_TIME).to_string()
+        };
+        name_time_pattern().replace_all(text, replace).into_owned()
+    }
+
+    /// Prunes a copy of the folder, whose names have the times of the calendar. Each state that was
+    /// confirmed in the last seven days must still open.
+    fn prune_by_calendar(&self) {
+        self.cluster.succeeds("rm -rf aged; mkdir aged");
+        for name in self.cluster.succeeds("cd copies; ls -d kes-*").lines() {
+            let path = |folder: &str, name: &str| self.cluster.run.path(folder).join(name);
+            let mut content = fs::read(path("copies", name)).expect("a file");
+            if name.ends_with(".index.json") {
+                let index = String::from_utf8(content).expect("text");
+                content = self.with_calendar_times(&index).into_bytes();
+            }
+            fs::write(path("aged", &self.with_calendar_times(name)), content).expect("written");
+        }
+
+        self.cluster.succeeds("kes backup --prune aged");
+        for path in &self.confirmed {
+            let aged = self.with_calendar_times(&path.replace("copies/", "aged/"));
+            // The wildcard matches a mark that the file may have by now.
+            self.cluster.succeeds(&format!(
+                r#"set -- "$1" {aged}*; kes cluster snapshot show --key "$1/node1/root.key" "$2""#
+            ));
+        }
+    }
+
     /// Prunes the folder as if all files were old. No key may lose its last copy.
     fn prune(&mut self) {
         until_complete(&self.cluster);
         self.check_folder();
+        self.prune_by_calendar();
+        self.confirmed.clear();
+
         let report = self.json(
             r#"sed -i -E '/"confirmed"/s/-20[0-9]{2}/-2999/' copies/*.index.json; kes backup --json --prune copies"#,
         );
@@ -292,6 +391,7 @@ impl Game {
             "old-disk" => self.use_old_disks(name),
             "slow-bucket" => self.stall_bucket(round),
             "prune" => self.prune(),
+            "quiet" => self.purge_after_quiet_week(&name),
             "kill" => {
                 self.complete_members();
                 let node = *self.random.pick(&[0, 1, 2]);
@@ -418,6 +518,7 @@ impl Game {
             .rfind(|name| name.ends_with(".snapshot"))
             .expect("a snapshot");
         assert_eq!(report["newest"], format!("copies/{newest}"));
+        self.confirmed.insert(format!("copies/{newest}"));
 
         let content = self.json(&format!(
             r#"kes cluster snapshot show --json --key "$1/node1/root.key" copies/{newest}"#
@@ -481,7 +582,7 @@ fn random_backups_keep_what_they_promise() {
     let mut steps = (0..rounds)
         .map(|_| *game.random.pick(&STEPS))
         .collect::<Vec<_>>();
-    for step in ["edit", "remove", "old-disk", "slow-bucket"] {
+    for step in ["edit", "remove", "old-disk", "slow-bucket", "quiet"] {
         let position = *game.random.pick(&(0..=steps.len()).collect::<Vec<_>>());
         steps.insert(position, step);
     }

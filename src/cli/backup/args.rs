@@ -33,8 +33,8 @@ pub(crate) struct BackupArgs {
     /// Copy nothing, but open the folder's newest snapshot as a restore would; needs no server
     #[arg(long)]
     pub(crate) check: bool,
-    /// Delete the superseded copies, except those of the last week and each month's last; needs no
-    /// server or root key
+    /// Delete the superseded copies, except those that were current in the last week and each
+    /// month's last; needs no server or root key
     #[arg(long, conflicts_with = "check")]
     pub(crate) prune: bool,
     /// With '--check', use the root keys in this archived directory of 'kes init', and compare its
