@@ -61,7 +61,10 @@ pub(crate) struct RawTlsConfig {
     pub(crate) key: String,
     pub(crate) cert: String,
     pub(crate) password: SecretString,
-    pub(crate) auth: String,
+    /// Whether `tls.auth` is on.
+    pub(crate) verifies_clients: bool,
+    /// Text of `tls.auth`, if it is neither on nor off.
+    pub(crate) invalid_auth: Option<String>,
     pub(crate) ca: String,
     pub(crate) proxy_identities: Vec<String>,
     pub(crate) proxy_cert_header: String,
@@ -131,7 +134,7 @@ impl File {
     fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let address = reader.string(root, "address");
         let tls = read_tls(reader, root);
-        let verifies_clients = tls.auth.trim().eq_ignore_ascii_case("on");
+        let verifies_clients = tls.verifies_clients;
         let mut file = Self {
             address,
             tls,
@@ -215,6 +218,16 @@ fn check_version_node(node: &Rc<Node>) -> Result<(), ConfigError> {
     }
 }
 
+/// Parses a setting that is on or off, or returns `None` for another text. Tools that write YAML
+/// turn `on` into `true`.
+pub fn parse_switch(text: &str) -> Option<bool> {
+    match text.trim().to_lowercase().as_str() {
+        "on" | "true" | "yes" | "y" => Some(true),
+        "off" | "false" | "no" | "n" | "" => Some(false),
+        _ => None,
+    }
+}
+
 fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
     let mut raw = RawTlsConfig::default();
     let Some(mut tls) = reader.subsection(root, "tls") else {
@@ -225,7 +238,11 @@ fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
     raw.cert = reader.certificate_file(&mut tls, "cert");
     // Don't trim the password: the private key may have been encrypted with a trailing line break.
     raw.password = SecretString::new(reader.string(&mut tls, "password"));
-    raw.auth = reader.string(&mut tls, "auth");
+    let auth = reader.string(&mut tls, "auth");
+    match parse_switch(&auth) {
+        Some(is_on) => raw.verifies_clients = is_on,
+        None => raw.invalid_auth = Some(auth),
+    }
     raw.ca = reader.certificate_file(&mut tls, "ca");
 
     if let Some(mut proxy) = reader.subsection(&mut tls, "proxy") {

@@ -62,7 +62,7 @@ pub use aws_kms::{AwsKmsConfig, DEFAULT_CLIENTS_KEY};
 pub use cache::CacheConfig;
 pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 pub use error::ConfigError;
-pub use file::void_restrictions;
+pub use file::{parse_switch, void_restrictions};
 pub use keystore::KeystoreConfig;
 pub use level::LogLevel;
 pub use node::YamlSubtreeFingerprint;

@@ -159,13 +159,9 @@ fn resolve_tls(
     if raw.cert.is_empty() {
         return Err(ConfigError::NoCertificate);
     }
-
-    // Tools that write YAML turn `on` into `true`.
-    let verify_clients = match raw.auth.trim().to_lowercase().as_str() {
-        "on" | "true" | "yes" => true,
-        "off" | "false" | "no" | "" => false,
-        _ => return Err(ConfigError::TlsAuth(raw.auth)),
-    };
+    if let Some(text) = raw.invalid_auth {
+        return Err(ConfigError::TlsAuth(text));
+    }
 
     let proxies = identities.list("tls.proxy.identities", &raw.proxy_identities);
     if proxies.contains(admin) {
@@ -176,7 +172,7 @@ fn resolve_tls(
         key: raw.key.into(),
         cert: raw.cert.into(),
         password: (!raw.password.expose().is_empty()).then_some(raw.password),
-        verify_clients,
+        verify_clients: raw.verifies_clients,
         ca: (!raw.ca.is_empty()).then(|| raw.ca.into()),
         proxy_identities: proxies,
         proxy_cert_header: (!raw.proxy_cert_header.is_empty()).then_some(raw.proxy_cert_header),

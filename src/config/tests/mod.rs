@@ -943,8 +943,11 @@ proptest! {
 
 #[test]
 fn a_restriction_without_an_effect_is_an_error() {
-    let verified = HEAD.replace("cert: c", "cert: c\n  auth: on");
+    let [verified, as_true, as_yes] =
+        ["on", "True", "yes"].map(|on| HEAD.replace("cert: c", &format!("cert: c\n  auth: {on}")));
     for (head, section, problem) in [
+        (&*as_true, "transit: {enabled: true}", "require_certificate"),
+        (&as_yes, "aws_kms: {enabled: true}", "require_certificate"),
         (
             HEAD,
             "policy: {a: {deny: [/v1/key/generate/*-x]}}",

@@ -339,7 +339,7 @@ fn find_unused_authorities(
 fn find_other_admin(directory: &Path, node: &NodeConfig) -> Option<Difference> {
     let key = read_api_key(&directory.join(ADMIN_KEY_FILE)).ok()?;
     // A local node runs from the files in this directory, so they can't be outdated.
-    if node.runs_from_this_directory() || key.identity().as_str() != node.get("admin.identity")? {
+    if node.runs_from_this_directory() || key.identity().as_str() != node.admin()? {
         return None;
     }
     let text = "has an `admin.identity` that the cluster rejects";
@@ -464,8 +464,8 @@ fn find_missing_id(node: &NodeConfig, report: Option<&NodeReport>) -> Option<Dif
 
 /// Returns a difference if `node` is configured with the ID of another cluster.
 fn compare_cluster_id(node: &NodeConfig, status: &ClusterStatus) -> Option<Difference> {
-    let id = node.get("cluster.id")?;
-    if id.eq_ignore_ascii_case(&status.cluster_id) {
+    let id = node.cluster_id()?;
+    if id == status.cluster_id {
         return None;
     }
     let text = format!(
@@ -479,7 +479,7 @@ fn compare_cluster_id(node: &NodeConfig, status: &ClusterStatus) -> Option<Diffe
 fn compare_key_location(node: &NodeConfig, status: &ClusterStatus) -> Option<Difference> {
     // A node with `cluster.migrate` can reach both the cluster's keys and an external keystore, so
     // it fits either location.
-    if node.has("keystore") == status.keys_elsewhere || node.has("cluster.migrate") {
+    if node.has("keystore") == status.keys_elsewhere || node.is_on("cluster.migrate") {
         return None;
     }
     let text = "disagrees with the cluster on whether the keys are in a `keystore`";

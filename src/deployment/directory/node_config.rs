@@ -3,11 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::identity::Identity;
 use keswick_base::name::is_valid_name;
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::quote;
-use keswick_config::{edit, env};
+use keswick_config::{edit, env, parse_switch};
 use keswick_wire::cluster::MemberStatus;
 
 use super::certificates::{CERTIFICATE_FILE, KEY_FILE};
@@ -199,6 +200,21 @@ impl NodeConfig {
             Some(variable) => env::process_variable(variable),
             None => Some(value),
         }
+    }
+
+    /// Returns whether `setting` is turned on, in any spelling that a server accepts.
+    pub fn is_on(&self, setting: &str) -> bool {
+        self.get(setting).as_deref().and_then(parse_switch) == Some(true)
+    }
+
+    /// Returns the setting `cluster.id` as a cluster reports it, or `None` if it is not set.
+    pub fn cluster_id(&self) -> Option<String> {
+        Some(self.get("cluster.id")?.to_ascii_lowercase())
+    }
+
+    /// Returns the setting `admin.identity` as a server reads it, or `None` if it is not set.
+    pub fn admin(&self) -> Option<String> {
+        Some(Identity::from_user_input(&self.get("admin.identity")?).to_string())
     }
 
     /// Returns whether the configuration has `setting`, which may be a section.

@@ -186,12 +186,12 @@ impl RunningCluster {
     /// admin or one of its root keys. Addresses alone prove nothing, because trial clusters reuse
     /// them.
     pub fn is_origin_of(&self, node: &NodeConfig) -> bool {
-        let admin = node.get("admin.identity");
+        let admin = node.admin();
         let has_admin = self
             .reports
             .values()
             .any(|report| report.settings.get("admin.identity") == admin.as_ref());
-        if has_admin || node.get("cluster.id").as_ref() == Some(&self.status.cluster_id) {
+        if has_admin || node.cluster_id().as_ref() == Some(&self.status.cluster_id) {
             return true;
         }
 

@@ -195,11 +195,8 @@ impl NodeFiles {
 /// Fails if turning `api` on in `node` would have no effect, or needs a decision of the operator.
 fn check_editable(node: &NodeConfig, api: Api) -> Result<(), DeploymentError> {
     let requirement = format!("{}.require_certificate", api.section());
-    let verifies_clients = node
-        .get("tls.auth")
-        .is_some_and(|auth| auth.eq_ignore_ascii_case("on"));
 
-    let problem = if verifies_clients && !node.has(&requirement) {
+    let problem = if node.is_on("tls.auth") && node.get(&requirement).is_none() {
         &format!("with 'tls.auth: on', you must also set '{requirement}'")
     } else if node.text.expose().contains(POSTPONED_PREFIX) {
         "some of its settings wait for a restore"

@@ -556,7 +556,7 @@ impl NewDirectory<'_> {
         }
 
         let admin = read_api_key(&self.kept.join(ADMIN_KEY_FILE)).ok();
-        if admin.map(|key| key.identity().to_string()) != config.get("admin.identity") {
+        if admin.map(|key| key.identity().to_string()) != config.admin() {
             self.warnings.push(format!(
                 "{ADMIN_KEY_FILE} is missing, or does not match 'admin.identity'. Copy the admin's \
                  key there, or see 'A lost admin key' in use/access.md"

@@ -57,7 +57,7 @@ pub(crate) fn differences(
 pub fn cluster_id_of(configs: &[NodeConfig]) -> Option<String> {
     let mut ids = configs
         .iter()
-        .filter_map(|config| Some(config.get("cluster.id")?.to_ascii_lowercase()))
+        .filter_map(NodeConfig::cluster_id)
         .filter(|id| !id.is_empty())
         .collect::<BTreeSet<_>>();
     if ids.len() == 1 {
