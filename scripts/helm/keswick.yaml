@@ -10,7 +10,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.11.0"
+    app.kubernetes.io/version: "0.12.0"
 spec:
   podSelector:
     matchLabels:
@@ -38,7 +38,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.11.0"
+    app.kubernetes.io/version: "0.12.0"
 spec:
   maxUnavailable: 1
   # While any node has no quorum, the pod of quorum.yaml is not ready and uses up the budget. A drain must still be able
@@ -61,7 +61,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.11.0"
+    app.kubernetes.io/version: "0.12.0"
 data:
   config.yml: |
     address: :7373
@@ -102,7 +102,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.11.0"
+    app.kubernetes.io/version: "0.12.0"
 spec:
   selector:
     app.kubernetes.io/name: keswick
@@ -122,7 +122,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.11.0"
+    app.kubernetes.io/version: "0.12.0"
     app.kubernetes.io/component: node
 spec:
   clusterIP: None
@@ -150,7 +150,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.11.0"
+    app.kubernetes.io/version: "0.12.0"
 spec:
   replicas: 1
   # A second ready pod would let the disruption budget allow two evictions.
@@ -166,7 +166,7 @@ spec:
       labels:
         app.kubernetes.io/name: keswick
         app.kubernetes.io/instance: keswick
-        app.kubernetes.io/version: "0.11.0"
+        app.kubernetes.io/version: "0.12.0"
         app.kubernetes.io/component: quorum
     spec:
       automountServiceAccountToken: false
@@ -181,7 +181,7 @@ spec:
       terminationGracePeriodSeconds: 1
       containers:
         - name: keswick-0
-          image: "keswick:0.11.0"
+          image: "keswick:0.12.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -205,7 +205,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 2
         - name: keswick-1
-          image: "keswick:0.11.0"
+          image: "keswick:0.12.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -229,7 +229,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 2
         - name: keswick-2
-          image: "keswick:0.11.0"
+          image: "keswick:0.12.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -261,7 +261,7 @@ metadata:
   labels:
     app.kubernetes.io/name: keswick
     app.kubernetes.io/instance: keswick
-    app.kubernetes.io/version: "0.11.0"
+    app.kubernetes.io/version: "0.12.0"
   annotations:
     checksum/template: b8fa7660483a9f2353261aa7031187a4047867d6a76a673f04a4b8f9abbfd044
 spec:
@@ -285,7 +285,7 @@ spec:
       labels:
         app.kubernetes.io/name: keswick
         app.kubernetes.io/instance: keswick
-        app.kubernetes.io/version: "0.11.0"
+        app.kubernetes.io/version: "0.12.0"
         app.kubernetes.io/component: node
       annotations:
         # Most settings can be applied by a restart only: there is nobody to send a signal.
@@ -322,7 +322,7 @@ spec:
       initContainers:
         # A node that was removed, and is wanted again, cannot join with the data on its old volume.
         - name: reset
-          image: "keswick:0.11.0"
+          image: "keswick:0.12.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -359,7 +359,7 @@ spec:
               readOnly: true
       containers:
         - name: kes
-          image: "keswick:0.11.0"
+          image: "keswick:0.12.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

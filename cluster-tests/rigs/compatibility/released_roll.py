@@ -2,8 +2,6 @@
 
 import itertools
 import json
-import re
-import shutil
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -13,7 +11,6 @@ from deployment import MEMBERS, Node, require, running
 from outcome import Json, Outcome
 from processes import repeat, wait_for
 from released_check import verify_keys, verify_listed
-from released_make import create_keys, settings, write_config
 from server import Program
 
 CLIENTS = 4
@@ -82,20 +79,7 @@ def status(node: Node, field: str) -> Json:
 def roll(old: Program, new: Program, directory: Path) -> str:
     store = json.loads((directory / "expect.json").read_bytes())["stores"]["cluster"]
     with running(old, directory, *MEMBERS) as nodes:
-        stored = replace_under_load(nodes, old, new, store)
-
-    # With this setting, 0.10.0 keeps a new cluster at level 0. The first upgraded node must raise the level to become ready.
-    admin = re.findall(r"[0-9a-f]{64}", (directory / "node1.yml").read_text())[0]
-    for name in MEMBERS:
-        shutil.rmtree(directory / f"data-{name}")
-        sections = settings(name)
-        sections["cluster"]["raise_level_after"] = "never"
-        write_config(directory, name, admin, sections)
-    with running(old, directory, *MEMBERS) as nodes:
-        store = create_keys(nodes[0], "held", 5)
-        require(not status(nodes[0], "level"), f"{old.name} no longer founds clusters at level 0, so this case can be deleted")
-        held = replace_under_load(nodes, old, new, store)
-    return f"the stored cluster: {stored}\na cluster that was held at level 0: {held}"
+        return replace_under_load(nodes, old, new, store)
 
 
 def replace_under_load(nodes: list[Node], old: Program, new: Program, store: Json) -> str:

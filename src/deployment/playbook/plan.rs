@@ -41,7 +41,7 @@ use crate::environment_file::SERVER_CERTIFICATES;
 const REPLACED_FOLDER: &str = "replaced";
 
 /// The oldest release whose nodes can run beside those of this release.
-const PREVIOUS_RELEASE: &str = "0.10.0";
+const PREVIOUS_RELEASE: &str = "0.11.0";
 
 /// What a playbook sends on standard input.
 #[derive(Deserialize)]

@@ -170,7 +170,7 @@ fn installations_and_upgrades_need_a_package() {
             name: "an upgrade from before the previous release",
             change: |cluster| {
                 cluster.request.job = Job::Upgrade;
-                cluster.status.members[1].version = "0.9.0".to_owned();
+                cluster.status.members[1].version = "0.10.0".to_owned();
             },
             expected: "one at a time: node2. Save a snapshot",
         },
