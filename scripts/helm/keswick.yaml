@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 2346960150 42369
+# Chart: 757348962 42369
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -263,7 +263,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.12.0"
   annotations:
-    checksum/template: b8fa7660483a9f2353261aa7031187a4047867d6a76a673f04a4b8f9abbfd044
+    checksum/template: 0790d4141923cd59edc6a2b65cd9096bc9486e53f1d18905e178d2c7300a0dd1
 spec:
   replicas: 3
   serviceName: keswick-nodes
