@@ -274,8 +274,10 @@ async fn responses_match_those_of_openbao() {
 
     for (method, path, body) in requests {
         if method == "DELETE" {
-            // OpenBao requires `deletion_allowed` before a delete. In Keswick, only policies decide.
-            bao.put("transit/keys/k/config", &json!({"deletion_allowed": true}));
+            // Both refuse a deletion until it is allowed.
+            let (config, allowed) = ("transit/keys/k/config", json!({"deletion_allowed": true}));
+            bao.put(config, &allowed);
+            client.send("POST", config, &allowed).await;
         }
 
         let (status, expected) = bao
@@ -287,9 +289,6 @@ async fn responses_match_those_of_openbao() {
         // Keswick returns the same message, without OpenBao's list formatting.
         if status == 405 {
             expected.1[1] = json!(["unsupported operation"]);
-        }
-        if let Some(allowed) = expected.1[0].get_mut("deletion_allowed") {
-            *allowed = json!(true);
         }
 
         let answer = client.send(method, path, &body).await;
@@ -320,7 +319,11 @@ async fn responses_match_those_of_openbao() {
 /// Waits until keys can be rotated. A new cluster reaches the required feature level shortly after it starts.
 async fn rotate_once_possible(client: &Client) {
     client
-        .send_ok("POST", "transit/keys/first", &json!({}))
+        .send_ok(
+            "POST",
+            "transit/keys/first",
+            &json!({"deletion_allowed": true}),
+        )
         .await;
 
     let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));

@@ -22,13 +22,13 @@ use crate::harness::services::otlp::{Receiver, Span};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 /// A faked keystore service and its configuration.
-struct Case {
+pub(super) struct Case {
     /// Heading of the keystore's section in the documentation.
     heading: &'static str,
     /// Text to replace in the documented configuration, and a function that builds the replacement from the fake's URL.
     address: (&'static str, fn(&str) -> String),
     /// Starts the fake.
-    play: fn(&TestDirectory) -> Box<dyn FakeHandle>,
+    pub(super) play: fn(&TestDirectory) -> Box<dyn FakeHandle>,
     /// Environment variables that the documented configuration or the service needs.
     environment: Vec<(&'static str, String)>,
     /// Name and value of a variable that makes the credentials invalid, and the expected error message.
@@ -36,7 +36,7 @@ struct Case {
 }
 
 /// A running fake service.
-trait FakeHandle {
+pub(super) trait FakeHandle {
     fn server(&self) -> &FakeServer;
 }
 
@@ -54,7 +54,7 @@ fn start_fake_over_tls<S: keswick_test_services::Service + Default>(
     Box::new(RunningFake::<S>::start_with_tls(Some(tls)))
 }
 
-fn cases() -> Vec<Case> {
+pub(super) fn cases() -> Vec<Case> {
     let key = KeyPair::generate_for(&PKCS_RSA_SHA256)
         .expect("a key")
         .serialize_pem()
@@ -132,7 +132,7 @@ fn cases() -> Vec<Case> {
 }
 
 /// Returns the documented configuration, pointed at `service`.
-fn documented_config(case: &Case, service: &FakeServer) -> String {
+pub(super) fn documented_config(case: &Case, service: &FakeServer) -> String {
     let block = keystore_block(case.heading, "yaml");
     let (documented, address) = case.address;
     assert!(block.contains(documented), "{}", case.heading);
@@ -146,7 +146,7 @@ fn documented_config(case: &Case, service: &FakeServer) -> String {
 }
 
 /// Sets the environment variables that the documented configuration of `case` needs.
-fn set_environment(run: &TestDirectory, case: &Case, service: &FakeServer) {
+pub(super) fn set_environment(run: &TestDirectory, case: &Case, service: &FakeServer) {
     run.set_variable("AZURE_AUTHORITY_HOST", &service.url());
     for (name, value) in &case.environment {
         run.set_variable(name, value);

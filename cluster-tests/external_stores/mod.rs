@@ -5,6 +5,7 @@
 mod aws_credentials;
 mod azure_deletion;
 mod azure_race;
+mod emptied_keystores;
 mod fake_services;
 mod keystore_rounds;
 mod live_migration;

@@ -20,7 +20,7 @@ use crate::harness::services::moto::Moto;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// Returns the documented configuration, pointed at `moto`.
-fn documented_config(moto: &Moto) -> String {
+pub(super) fn documented_config(moto: &Moto) -> String {
     let store = keystore_block("AWS Secrets Manager", "yaml");
     assert!(store.contains("secretsmanager.eu-central-1.amazonaws.com"));
     config(store)

@@ -219,7 +219,7 @@ fn kes_change(group: &KeyGroup, name: &str, step: Step) -> Request {
 
 fn transit_change(name: &str, step: Step) -> Option<Request> {
     Some(match step {
-        Step::Create(_) => transit(&format!("keys/{name}"), &json!({})),
+        Step::Create(_) => transit(&format!("keys/{name}"), &json!({"deletion_allowed": true})),
         Step::Delete(_) => Request::new("DELETE", &format!("/v1/transit/keys/{name}")),
         Step::Rotate(_) => transit(&format!("keys/{name}/rotate"), &json!({})),
         Step::Setting(_, SettingChange::RotateEvery(hours)) => {

@@ -305,6 +305,8 @@ async fn change_keys(admin: &Client<'_>) {
     admin.expect("editKey key", edit, 200).await;
     admin.fails("deleteKey key", 409).await;
 
+    let allow = json!({"deletion_allowed": true});
+    admin.expect("editKey key", allow, 200).await;
     let first = || json!({"version": 1});
     admin.expect("removeKeyVersion key", first(), 409).await;
     for id in [

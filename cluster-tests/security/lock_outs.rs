@@ -102,7 +102,7 @@ async fn two_clusters_that_would_unseal_each_other_are_warned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_predefined_key_that_replaces_a_removed_one_names_the_way_back() {
+async fn a_restart_keeps_the_way_back_to_the_removed_key_of_the_aws_clients() {
     let mut cluster = cluster_with_all_apis().await;
     let node = &mut cluster.nodes[0];
     // A rotation succeeds when the cluster has the feature level that also keeps removed keys.
@@ -112,17 +112,13 @@ async fn a_predefined_key_that_replaces_a_removed_one_names_the_way_back() {
             .stdout
     };
     let before = secrets(node);
-    assert!(
-        node.kes(&["key", "rm", "-k", "aws-kms-clients"])
-            .status
-            .success()
-    );
+    node.kes_ok("key edit --deletion-allowed true aws-kms-clients");
+    node.kes_ok("key rm aws-kms-clients");
     node.stop();
     node.start();
     node.server()
-        .until_logged(&["run 'kes key restore aws-kms-clients --add --hmac'"]);
-    let restored = node.kes(&["key", "restore", "-k", "aws-kms-clients", "--add", "--hmac"]);
-    assert!(restored.status.success(), "{restored:?}");
+        .until_logged(&["'kes key restore aws-kms-clients'"]);
+    node.kes_ok("key restore aws-kms-clients");
     assert_eq!(secrets(node), before);
 }
 

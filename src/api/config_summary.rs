@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use keswick_base::tasks::published::Published;
 use keswick_wire::diagnosis::ConfigFacts;
 use tokio::sync::{Notify, watch};
 
@@ -21,6 +22,8 @@ pub struct ConfigSummary {
     pub listing: String,
     /// The certificate files and folders to watch.
     pub resources: Resources,
+    /// Predefined keys that the server has not created, because a removed key has the name.
+    pub refused_keys: Published<Vec<String>>,
 }
 
 /// Results of the last reload, and of the last check of the files that a start would read.

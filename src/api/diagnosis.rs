@@ -92,9 +92,12 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Result<Reply, ApiEr
     let check_clients_key =
         tokio::time::timeout(FACTS_TIMEOUT, key_problems::explain_clients_key(api));
 
-    let (members, clients_key_problem, ..) = tokio::join!(
+    let check_refused_keys = tokio::time::timeout(FACTS_TIMEOUT, key_problems::refused_keys(api));
+
+    let (members, clients_key_problem, refused_keys, ..) = tokio::join!(
         members,
         check_clients_key,
+        check_refused_keys,
         refresh_keystore_status,
         check_central_servers,
         check_files,
@@ -105,6 +108,7 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Result<Reply, ApiEr
     let write = move || {
         let server = NodeReport {
             clients_key_problem: clients_key_problem.ok().flatten(),
+            refused_keys: refused_keys.unwrap_or_default(),
             ..own_report(&api, scope)
         };
         Reply::json(to_go_json(&Survey { server, members }))
@@ -163,6 +167,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         clients_key: routes.clients_key().to_owned(),
         // Only `survey` can wait for this check.
         clients_key_problem: None,
+        refused_keys: Vec::new(),
         cache: cache_status(&api.cache),
         audit: api.audit.audit_log().map(|log| AuditFacts {
             oldest_record: oldest_audit_record,

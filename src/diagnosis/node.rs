@@ -43,6 +43,7 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     central_servers,
     logins,
     clients_key,
+    refused_keys,
     audit_failure,
     audit_changes,
     audit_path_conflict,
@@ -279,6 +280,17 @@ fn clients_key(report: &NodeReport) -> Option<Finding> {
         message,
         action,
     ))
+}
+
+fn refused_keys(report: &NodeReport) -> Option<Finding> {
+    let mut names = report.refused_keys.clone();
+    names.retain(|name| report.clients_key_problem.is_none() || *name != report.clients_key);
+    let message = format!(
+        "lacks keys that its configuration lists, because they were removed: {}",
+        names.join(", ")
+    );
+    let action = "restore each with 'kes key restore NAME', or take it out of the section `keys`";
+    (!names.is_empty()).then(|| Finding::new(Warning, "predefined_key_removed", message, action))
 }
 
 fn audit_failure(report: &NodeReport) -> Option<Finding> {

@@ -10,10 +10,24 @@ use keswick_state_machine::KeyEdit;
 use crate::changes::ChangeRequest;
 use crate::error::KeyError;
 use crate::handle::Keys;
-use crate::operation::{ChangeAlias, Configure, CreateSigning, CreateWith, Edit};
+use crate::operation::{ChangeAlias, Configure, CreateSigning, CreateWith, Edit, Operation};
 use crate::permission::Permission;
 
 impl Keys {
+    /// Returns whether the cluster stores the new key itself, and the client could lift a
+    /// protection of that key through the transit API.
+    pub fn may_protect_by_default(&self, permission: &Permission<'_, CreateWith>) -> bool {
+        let edit = Operation::Edit.path_of(permission.name().as_str());
+        self.gateway().store().describe().is_cluster()
+            && permission
+                .additional_if_allowed::<Configure>(&self.guard)
+                .is_some()
+            && self
+                .guard
+                .denial_by_rule(permission.request, &edit)
+                .is_none()
+    }
+
     /// Changes the description or the tags of a key. If the keystore can't store them, logs a
     /// warning and succeeds, so that tools that tag every resource work with every keystore.
     ///

@@ -23,6 +23,7 @@ use crate::cache::KeyCache;
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
+use crate::name_reuse::{Creator, check_name_is_free};
 use crate::operation::{
     Create, Delete, Disable, Enable, Import, KeyRequest, Operation, Purge, Remove, Restore,
     RestoreHow, Rotate, Schedule,
@@ -94,7 +95,20 @@ impl Keys {
         // `run_audited` completes the work even if the client disconnects, and passes its result to
         // `event_message`. That function needs the command too, so the work returns both.
         let cache = self.cache.clone();
+        let may_delete = permission
+            .additional_if_allowed::<Delete>(&self.guard)
+            .is_some();
         let work = async move {
+            if command.change.creates_key() {
+                let creator = Creator::Client {
+                    cache: &cache,
+                    may_delete,
+                };
+                check_name_is_free(&*cache.gateway().store(), command.name(), creator)
+                    .await
+                    .map_err(|error| KeyError::store(call, error))?;
+            }
+
             match execute_with_fallback(&cache, &mut command).await {
                 Ok(outcome) => Ok((command, outcome)),
                 Err(error) => Err(KeyError::store(call, error)),
@@ -157,23 +171,7 @@ async fn execute_with_fallback(
 }
 
 /// Sends `command` to the keystore and updates the cache.
-///
-/// Refuses to create a key if the keystore has lost a key with that name and the cache still has
-/// it. The new key would replace the last copy of the old one, whose data could then never be
-/// decrypted.
 async fn execute(cache: &KeyCache, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
-    let name = command.name();
-    if matches!(command.change, Change::Create(..)) && cache.has_last_copy(name).await {
-        tracing::warn!(
-            key = %name,
-            "failed to create the key: this server has the key in use, but the keystore no \
-             longer contains the key. Check whether the keystore was restored to an \
-             earlier state. If the key was deleted on purpose, delete the key on this \
-             server as well: kes key rm {name}"
-        );
-        return Err(StoreError::Exists);
-    }
-
     let result = cache.gateway().change(command).await;
     cache.invalidate_after(command, &result);
     result

@@ -35,8 +35,10 @@ mod handle;
 mod key_use;
 mod limits;
 mod listing;
+mod name_reuse;
 mod operation;
 mod permission;
+pub mod predefined_keys;
 mod signing;
 #[cfg(test)]
 mod tests;

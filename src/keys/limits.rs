@@ -20,3 +20,7 @@ pub(crate) const STORE_REPROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// the leader and reads the key again, so requesting this one yields the latest state. Other
 /// keystores have no versions, and ignore the number.
 pub(crate) const NO_VERSION: u32 = u32::MAX;
+
+/// Timeout for listing a remote keystore, which takes one request per page. Each request has its
+/// own timeout, and the client waits only as long as the timeout of its route allows.
+pub(crate) const REMOTE_LISTING_TIMEOUT: Duration = Duration::from_secs(120);

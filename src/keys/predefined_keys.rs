@@ -1,28 +1,59 @@
 //! Creates the predefined keys, which are listed in the configuration.
 //!
-//! Also warns about two dangers that show at this point: a keystore that is unexpectedly empty, and
-//! a [clients key](keswick_crypto::signing_secret) that an ordinary client has created.
+//! Also checks that the keystore has not lost all keys, and warns of a
+//! [clients key](keswick_crypto::signing_secret) that an ordinary client has created.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_base::limits::STORE_CALL_TIMEOUT;
 use keswick_base::name::KeyName;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_crypto::key_version::{KeyGenerationError, KeyVersion};
 use keswick_crypto::signing_secret::{CLIENTS_KEY_CREATOR, is_created_by_server};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};
-use keswick_keystore::replacement::is_empty;
+use keswick_keystore::kes::KesStore;
 use keswick_keystore::{KeyStore, StoreError};
+use keswick_state_machine::KeyEdit;
 use keswick_wire::routes;
 
-/// A predefined key does not exist and could not be created.
+use crate::cache::KeyCache;
+use crate::gateway::{KeystoreHandle, KeystoreNote};
+use crate::name_reuse::{Creator, check_name_is_free, has_current_key};
+
+/// Interval between a cluster node's attempts to create the predefined keys.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The keystore can't be served with the predefined keys.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to create key '{name}': {cause}")]
-pub struct EnsureKeysError {
-    /// The name of the key.
-    pub name: String,
-    /// Cause of the failure.
-    #[source]
-    pub cause: EnsureKeyCause,
+pub enum EnsureKeysError {
+    /// The keystore has had keys, and is not known to have any now.
+    #[error(transparent)]
+    Keystore(StoreError),
+    /// The named key does not exist, and could not be created.
+    #[error("failed to create key '{0}': {1}")]
+    Creation(String, #[source] EnsureKeyCause),
+    /// The named key exists only in the cache, which a reload of the keystore would empty.
+    #[error(
+        "the keystore has lost the predefined key '{0}', and only this server's cache still has \
+         it; restore the key in the keystore. If it was deleted on purpose, run 'kes key rm {0}'"
+    )]
+    LastCopy(String),
+}
+
+impl EnsureKeysError {
+    /// Returns whether another attempt may succeed.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Keystore(_) | Self::Creation(_, EnsureKeyCause::NoAnswer) => true,
+            Self::Creation(_, EnsureKeyCause::Store(error)) => error.is_transient(),
+            Self::Creation(_, EnsureKeyCause::NewValue(_)) | Self::LastCopy(_) => false,
+        }
+    }
 }
 
 /// Why a predefined key could not be created.
@@ -52,6 +83,10 @@ pub struct KeyCreationSettings {
     pub has_aws_clients: bool,
     /// Writes the audit record of each key that is created.
     pub recorder: OwnChangeRecorder,
+    /// Remembers whether the keystore has had keys.
+    pub note: Arc<KeystoreNote>,
+    /// Receives the names of the keys that were not created, because a removed key has the name.
+    pub refused_keys: Published<Vec<String>>,
 }
 
 impl KeyCreationSettings {
@@ -146,26 +181,28 @@ async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String>
 ///
 /// # Errors
 ///
-/// Stops at the first key that can't be created, and returns an error with its name. A deleted key
-/// that the keystore still has only causes a warning.
+/// Fails if the keystore has lost all keys, and stops at the first key that can't be created. A
+/// removed key with the same name only causes a warning.
 pub async fn ensure_keys(
     store: &dyn KeyStore,
-    names: &[KeyName<'_>],
+    names: &[String],
     settings: &KeyCreationSettings,
 ) -> Result<(), EnsureKeysError> {
+    let names = parse_key_names(names);
+    // A sidecar has only the rights of its application, so don't provoke a denied listing.
+    let is_sidecar = store.central().is_some_and(KesStore::is_sidecar);
+    let inspection = settings.note.inspect(store, &names);
     // A listing doesn't show KV secrets, so check for them separately.
-    let was_empty = is_empty(store, names).await && !store.has_secrets();
+    let was_empty =
+        !is_sidecar && inspection.await.map_err(EnsureKeysError::Keystore)? && !store.has_secrets();
 
     let mut has_created_key = false;
-    for name in names {
-        let created_by = settings.creator_of(*name, store.properties().ignores_case);
-        match ensure_key(store, *name, created_by).await {
+    let mut refused_keys = Vec::new();
+    for name in &names {
+        match ensure_key(store, *name, settings).await {
             Ok(()) => {
                 has_created_key = true;
                 tracing::info!("the predefined key '{name}' did not exist and was created");
-                if let Some(warning) = removed_key_warning(store, *name, created_by).await {
-                    tracing::warn!("{warning}");
-                }
 
                 let change = OwnChange {
                     route: routes::KEY_CREATE,
@@ -176,17 +213,20 @@ pub async fn ensure_keys(
                 settings.recorder.record(change).await;
             }
             Err(EnsureKeyCause::Store(StoreError::Exists)) => {}
-            Err(EnsureKeyCause::Store(error @ StoreError::Deleted { .. })) => tracing::warn!(
-                "the predefined key '{name}' is not created, and its clients get 404: {error}. \
-                 Once the name is free, or after a migration to another keystore, a start or \
-                 reload creates a new key"
-            ),
-            Err(cause) => {
-                let name = name.as_str().to_owned();
-                return Err(EnsureKeysError { name, cause });
+            Err(EnsureKeyCause::Store(
+                error @ (StoreError::Deleted { .. }
+                | StoreError::Refused(_)
+                | StoreError::RejectedByCentral { status: 409, .. }),
+            )) => {
+                tracing::warn!(
+                    "the predefined key '{name}' is not created, and its clients get 404: {error}"
+                );
+                refused_keys.push(name.to_string());
             }
+            Err(cause) => return Err(EnsureKeysError::Creation(name.to_string(), cause)),
         }
     }
+    settings.refused_keys.publish(refused_keys);
 
     if let Some(warning) = clients_key_warning(store, settings).await {
         tracing::warn!("{warning}");
@@ -200,6 +240,57 @@ pub async fn ensure_keys(
     }
 
     Ok(())
+}
+
+/// Spawns a task that repeats [`ensure_keys`] until it succeeds or `store` is dropped. A cluster
+/// node can't wait for that, because the other nodes may be waiting for this node.
+pub fn ensure_keys_when_possible(
+    gateway: &KeystoreHandle,
+    store: &Arc<dyn KeyStore>,
+    names: Vec<String>,
+    settings: KeyCreationSettings,
+) {
+    let store = Arc::downgrade(store);
+    // The task owns the names, so they stop being pending as soon as it ends.
+    let names = Arc::new(names);
+    gateway.mark_pending(&names);
+
+    drop(task::spawn(async move {
+        let mut last_message = String::new();
+        while let Some(store) = store.upgrade()
+            && let Err(error) = ensure_keys(&*store, &names, &settings).await
+        {
+            // Don't keep the keystore alive while waiting.
+            drop(store);
+
+            let text = error.to_string();
+            if text != last_message {
+                tracing::warn!("{text}; will retry");
+                last_message = text;
+            }
+
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }));
+}
+
+/// Checks that a reload to the keystore `next` replaces none of the predefined keys `names`.
+///
+/// # Errors
+///
+/// [`EnsureKeysError::LastCopy`] if only `cache` has such a key.
+pub async fn check_reload(
+    cache: &KeyCache,
+    next: &dyn KeyStore,
+    names: &[String],
+) -> Result<(), EnsureKeysError> {
+    let checks = parse_key_names(names).into_iter().map(async |name| {
+        if cache.has_last_copy(name).await && next.get(name).await.is_err() {
+            return Err(EnsureKeysError::LastCopy(name.to_string()));
+        }
+        Ok(())
+    });
+    join_all(checks).await.into_iter().collect()
 }
 
 /// Reports that `store` was empty, which can mean that its volume is not mounted.
@@ -231,79 +322,52 @@ pub fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
         .collect()
 }
 
-/// Returns a warning if a removed key has the name of a predefined key that was just created.
-async fn removed_key_warning(
-    store: &dyn KeyStore,
-    name: KeyName<'_>,
-    created_by: &str,
-) -> Option<String> {
-    // The name itself sorts first among the names that start with it, so a limit of 1 is enough.
-    let listing = tokio::time::timeout(
-        STORE_CALL_TIMEOUT,
-        store.list_deleted(name.as_str(), None, 1),
-    );
-    // Ignore errors: most keystores keep no removed keys.
-    let (removed, _) = listing.await.ok()?.ok()?;
-    if !removed.iter().any(|key| key.name == name.as_str()) {
-        return None;
-    }
-
-    // `--add` merges the removed key into the new one, so that old data can be decrypted again.
-    // With `--hmac`, the removed key also computes the HMACs, which restores the clients' secrets.
-    let (effect, flags) = match created_by {
-        CLIENTS_KEY_CREATOR => ("rejects the secrets of all AWS KMS clients", "--add --hmac"),
-        _ => ("does not decrypt the data of the removed one", "--add"),
-    };
-    Some(format!(
-        "the predefined key '{name}' was removed, and the new key {effect}; if the removal was a \
-         mistake, run 'kes key restore {name} {flags}'"
-    ))
-}
-
 /// Creates the key `name`. Fails with [`StoreError::Exists`] if the key already exists.
 async fn ensure_key(
     store: &dyn KeyStore,
     name: KeyName<'_>,
-    created_by: &str,
+    settings: &KeyCreationSettings,
 ) -> Result<(), EnsureKeyCause> {
+    let created_by = settings.creator_of(name, store.properties().ignores_case);
     let value = KeyVersion::generate_encoded(created_by)?;
     let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Predefined));
 
-    let created = tokio::time::timeout(STORE_CALL_TIMEOUT, store.change(&command)).await;
-    match created.map_err(|_elapsed| EnsureKeyCause::NoAnswer)? {
-        Ok(_) => Ok(()),
-        Err(StoreError::Unavailable { .. }) if exists_at_central_server(store, name).await => {
-            Err(StoreError::Exists.into())
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Returns whether the keystore is a central server that has the key `name`. A central server
-/// without a quorum rejects every create, but may still describe an existing key.
-async fn exists_at_central_server(store: &dyn KeyStore, name: KeyName<'_>) -> bool {
-    let Some(central) = store.central() else {
-        return false;
+    let creation = async {
+        check_name_is_free(store, name, Creator::Configuration).await?;
+        settings.note.change(store, &command).await
     };
+    let created = tokio::time::timeout(STORE_CALL_TIMEOUT, creation).await;
+    match created.map_err(|_elapsed| EnsureKeyCause::NoAnswer)? {
+        Ok(_) => {}
+        // A central server without a quorum rejects every create, but may still describe a key.
+        Err(StoreError::Unavailable { .. })
+            if store.central().is_some() && has_current_key(store, name).await.unwrap_or(false) =>
+        {
+            return Err(StoreError::Exists.into());
+        }
+        Err(error) => return Err(error.into()),
+    }
 
-    let describe = central.describe_key(name.as_str(), /* with_versions */ false);
-    let result = tokio::time::timeout(STORE_CALL_TIMEOUT, describe).await;
-    matches!(result, Ok(Ok(_)))
+    if created_by == CLIENTS_KEY_CREATOR && store.describe().is_cluster() {
+        let protect = KeyCommand::new(name, Change::Edit(KeyEdit::protection(true)));
+        if let Err(error) = store.change(&protect).await {
+            tracing::warn!(%error, "failed to protect the key '{name}' against removal");
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use keswick_keystore::testing::fault_store::{FaultStore, Operation};
     use keswick_keystore::testing::memory::MemoryStore;
+    use tokio::runtime::Handle;
 
     use super::*;
+    use crate::gateway::KeyIsPending;
 
-    fn names<'a>(names: &[&'a str]) -> Vec<KeyName<'a>> {
-        names
-            .iter()
-            .map(|name| KeyName::parse(name))
-            .collect::<Option<_>>()
-            .expect("valid names")
+    fn names(names: &[&str]) -> Vec<String> {
+        names.iter().map(ToString::to_string).collect()
     }
 
     fn creator(admin: &str) -> KeyCreationSettings {
@@ -343,7 +407,7 @@ mod tests {
             store.delete(name).await.expect("deleted");
 
             // There is no warning after a server has recreated the key.
-            ensure_keys(&store, &[name], &creator(&client))
+            ensure_keys(&store, &names(&["clients"]), &creator(&client))
                 .await
                 .expect("created");
             assert_eq!(clients_key_warning(&store, &creator("other")).await, None);
@@ -355,18 +419,19 @@ mod tests {
     async fn keys_are_created_once() {
         let store = MemoryStore::new();
         let names = names(&["a", "b"]);
+        let parsed = parse_key_names(&names);
         ensure_keys(&store, &names[..1], &creator("admin"))
             .await
             .expect("created");
-        let first = store.get(names[0]).await.expect("a key");
+        let first = store.get(parsed[0]).await.expect("a key");
         ensure_keys(&store, &names, &creator("other"))
             .await
             .expect("created");
-        assert!(store.get(names[0]).await.expect("a key") == first);
+        assert!(store.get(parsed[0]).await.expect("a key") == first);
         let key = KeyVersion::decode(first.expose()).expect("a key");
         assert_eq!(key.created_by, "admin");
         assert!(key.hmac.is_some());
-        let second = store.get(names[1]).await.expect("a key");
+        let second = store.get(parsed[1]).await.expect("a key");
         assert!(second != first);
     }
 
@@ -391,8 +456,32 @@ mod tests {
         store.hold(true);
         let failed = ensure_keys(&*store, &names(&["a"]), &creator("admin")).await;
         assert!(matches!(
-            failed.expect_err("refused").cause,
-            EnsureKeyCause::NoAnswer
+            failed.expect_err("refused"),
+            EnsureKeysError::Creation(_, EnsureKeyCause::NoAnswer)
         ));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_predefined_key_is_not_reported_as_absent_before_it_is_created() {
+        let faults = FaultStore::new();
+        let store = Arc::clone(&faults) as Arc<dyn KeyStore>;
+        let gateway = KeystoreHandle::new(Arc::clone(&store), Handle::current());
+        let name = |name| KeyName::parse(name).expect("a name");
+        let read = async |key| gateway.get_from(gateway.current(), name(key), 1).await;
+        faults.set_failing(true);
+        let (names, settings) = (vec!["listed".to_owned()], KeyCreationSettings::default());
+        ensure_keys_when_possible(&gateway, &store, names, settings);
+        tokio::time::sleep(RETRY_INTERVAL / 2).await;
+        faults.set_failing(false);
+        assert!(matches!(
+            read("listed").await,
+            Err(StoreError::Unavailable { source, .. }) if source.is::<KeyIsPending>()
+        ));
+        assert!(matches!(read("other").await, Err(StoreError::NotFound)));
+
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        assert!(read("listed").await.is_ok());
+        faults.delete(name("listed")).await.expect("deleted");
+        assert!(matches!(read("listed").await, Err(StoreError::NotFound)));
     }
 }

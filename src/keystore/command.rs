@@ -84,6 +84,16 @@ pub enum Change {
     Purge(Deleted, PurgePrecondition),
 }
 
+impl Change {
+    /// Returns whether the change stores a new key.
+    pub fn creates_key(&self) -> bool {
+        matches!(
+            self,
+            Self::Create(..) | Self::CreateWith(..) | Self::CreateSigning { .. } | Self::Import(..)
+        )
+    }
+}
+
 /// What happens to an alias in [`Change::Alias`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AliasChange {

@@ -141,7 +141,7 @@ impl KeyStore for ConnectingKeyStore {
     }
 
     fn sample(&self, limit: usize) -> StoreFuture<'_, Vec<String>> {
-        self.run_if_connected(|store| store.sample(limit))
+        self.run_if_readable(|store| store.sample(limit))
     }
 
     fn close(&self) -> StoreFuture<'_, ()> {

@@ -46,6 +46,11 @@ pub trait VersionedStore: KeyStore {
     /// [`crate::StoreError::Unavailable`] if the cluster has no quorum.
     fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool>;
 
+    /// Returns a count that each deletion in an external keystore raises, on all nodes.
+    fn deletion_count(&self) -> u64 {
+        0
+    }
+
     /// Reads all versions of the key `name` that this node knows. A node can lag behind the
     /// cluster, so the caller names the version that it needs: if the version `wanted` exists, the
     /// result is guaranteed to include it.

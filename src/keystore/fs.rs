@@ -12,15 +12,15 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
 use keswick_crypto::key_version::KeyVersion;
+use keswick_http_client::CircuitView;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::directory::Directory;
 pub use crate::directory::OpenError;
-use crate::{Extension, used_directories};
-use keswick_http_client::CircuitView;
-
-use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+use crate::{
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 
 /// Maximum number of queued operations of each kind in a file keystore. It equals `KEY_LOADS_MAX`,
 /// the limit of the key cache for concurrent loads, so that a burst of cache misses after startup
@@ -226,12 +226,8 @@ impl AsyncDirectory {
         content: SecretBytes,
     ) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
-        self.change(move |directory| {
-            directory.create(&name, content.expose())?;
-            used_directories::update(directory.path());
-            Ok(())
-        })
-        .await
+        self.change(move |directory| directory.create(&name, content.expose()))
+            .await
     }
 
     pub(crate) async fn get(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
@@ -242,12 +238,7 @@ impl AsyncDirectory {
 
     pub(crate) async fn delete(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
-        self.change(move |directory| {
-            directory.delete(&name)?;
-            used_directories::update(directory.path());
-            Ok(())
-        })
-        .await
+        self.change(move |directory| directory.delete(&name)).await
     }
 
     async fn change(

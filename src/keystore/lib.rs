@@ -33,7 +33,6 @@ pub mod signing;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 pub mod unavailable;
-pub mod used_directories;
 pub mod versions;
 pub mod wrapping;
 

@@ -91,28 +91,6 @@ impl<T> LookupResult<T> {
     }
 }
 
-/// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist,
-/// because a listing can be slow.
-pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
-    // A sidecar runs beside one application and has only its rights, which may not include listing
-    // keys. Don't provoke a denied request at the central server.
-    if store.central().is_some_and(KesStore::is_sidecar) {
-        return false;
-    }
-
-    // A central server exports no key values, so only a listing can show that it is empty.
-    if store.central().is_none() {
-        for name in names.iter().take(KEYS_COMPARED_MAX) {
-            let lookup = LookupResult::of(store.get(*name)).await;
-            if !matches!(lookup, LookupResult::Absent) {
-                return false;
-            }
-        }
-    }
-
-    matches!(sample_names(store).await, LookupResult::Absent)
-}
-
 /// Lists a few names in `store`. An empty keystore yields `LookupResult::Absent`.
 pub async fn sample_names(store: &dyn KeyStore) -> LookupResult<Vec<String>> {
     match LookupResult::of(store.sample(KEYS_COMPARED_MAX)).await {
@@ -486,8 +464,8 @@ mod tests {
                 .await
                 .expect("no keys in use");
         }
-        assert!(is_empty(&empty, &[name("a")]).await);
-        assert!(!is_empty(&full, &[]).await && !is_empty(&full, &[name("a")]).await);
+        assert!(matches!(sample_names(&empty).await, LookupResult::Absent));
+        assert!(matches!(sample_names(&full).await, LookupResult::There(_)));
     }
 
     #[tokio::test]
@@ -539,6 +517,7 @@ mod tests {
         ensure_can_replace(&full, &*unreachable_store, &[name("a")])
             .await
             .expect("not known to be empty");
-        assert!(!is_empty(&*unreachable_store, &[]).await);
+        let sample = sample_names(&*unreachable_store).await;
+        assert!(matches!(sample, LookupResult::Unknown(_)));
     }
 }

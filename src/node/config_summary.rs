@@ -50,6 +50,7 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
             .collect(),
         listing: config.listing.clone(),
         resources: super::resources::from_config(config),
+        ..ConfigSummary::default()
     }
 }
 

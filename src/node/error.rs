@@ -13,7 +13,7 @@ use keswick_config::ConfigError;
 use keswick_crypto::api_key::ApiKeyError;
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::CertificateError;
-use keswick_keys::gateway::{EnsureKeyCause, EnsureKeysError};
+use keswick_keys::predefined_keys::EnsureKeysError;
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::{CutOverError, KeystoreUnusable, MigrationStartError};
 use keswick_keystore::replacement::KeystoreMismatch;
@@ -58,8 +58,8 @@ pub enum NodeError {
     /// A reload has failed to open the unchanged keystore again, and has applied the other
     /// settings.
     #[error(
-        "{0}. The keystore, `keys`, the root keys, the join secrets and `cluster.migrate` stay as \
-         they were; all other settings are applied"
+        "{0}. The keystore, `keys`, `cache`, the root keys, the join secrets and `cluster.migrate` \
+         stay as they were; all other settings are applied"
     )]
     KeystoreNotReloaded(Box<Self>),
     /// A start has failed, and this user can't write some of the node's files. The string names
@@ -123,7 +123,7 @@ pub enum NodeError {
     /// The keystore cannot be reached.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A predefined key cannot be created.
+    /// The keystore has lost keys, or a predefined key cannot be created.
     #[error(transparent)]
     PredefinedKey(#[from] EnsureKeysError),
     /// A predefined key has an invalid name.
@@ -190,23 +190,14 @@ impl NodeError {
     /// Returns whether the error is transient, so that a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Self::KeystoreUnavailable(_)
-            | Self::DiskFull(_)
-            | Self::NoInodes(_)
-            | Self::PredefinedKey(EnsureKeysError {
-                cause: EnsureKeyCause::NoAnswer,
-                ..
-            }) => true,
+            Self::KeystoreUnavailable(_) | Self::DiskFull(_) | Self::NoInodes(_) => true,
+            Self::PredefinedKey(error) => error.is_transient(),
             Self::Store(error)
             | Self::OutOfUse(KeystoreUnusable::Store(error))
             | Self::MigrationNotStarted(
                 MigrationStartError::Store(error)
                 | MigrationStartError::OutOfUse(KeystoreUnusable::Store(error)),
-            )
-            | Self::PredefinedKey(EnsureKeysError {
-                cause: EnsureKeyCause::Store(error),
-                ..
-            }) => error.is_transient(),
+            ) => error.is_transient(),
             _ => false,
         }
     }

@@ -12,7 +12,7 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_cluster::KeyShareCollector;
 use keswick_config::{KeystoreConfig, MigrateConfig};
-use keswick_keys::gateway::{KeyCreationSettings, ensure_keys, parse_key_names};
+use keswick_keys::predefined_keys::{KeyCreationSettings, ensure_keys};
 use keswick_keystore::connecting::ConnectingKeyStore;
 use keswick_keystore::migration::{
     LiveMigration, can_serve_alone, checked_at_first_use, checked_for_use, ensure_distinct,
@@ -342,10 +342,10 @@ impl PreparedKeystore {
                 // not created now are created in the background later.
                 let mut has_created_predefined_keys = false;
                 if cluster.is_ready_single_node() {
-                    match create_predefined_keys(&*store, names, creation_settings).await {
+                    match ensure_keys(&*store, names, creation_settings).await {
                         Ok(()) => has_created_predefined_keys = true,
                         Err(error) if error.is_transient() => {}
-                        Err(error) => return Err(error),
+                        Err(error) => return Err(error.into()),
                     }
                 }
                 return Ok(StartedKeystore {
@@ -357,7 +357,7 @@ impl PreparedKeystore {
             PreparedKeyLocation::Unavailable(error) => return Err(*error),
         };
 
-        let create = async || create_predefined_keys(&*store, names, creation_settings).await;
+        let create = async || Ok(ensure_keys(&*store, names, creation_settings).await?);
         retry_while_unavailable(create, &on_wait).await?;
         Ok(StartedKeystore {
             store,
@@ -455,17 +455,4 @@ impl PreparedKeystore {
             )),
         }
     }
-}
-
-/// Creates any of the named keys that don't exist in `store` yet.
-///
-/// # Errors
-///
-/// [`NodeError::PredefinedKey`] for the first key that can't be created.
-pub(crate) async fn create_predefined_keys(
-    store: &dyn KeyStore,
-    names: &[String],
-    creation_settings: &KeyCreationSettings,
-) -> Result<(), NodeError> {
-    Ok(ensure_keys(store, &parse_key_names(names), creation_settings).await?)
 }

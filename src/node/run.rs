@@ -29,7 +29,10 @@ use keswick_keys::cache::actor::KeyCacheActor;
 use keswick_keys::cache::messages::ReplaceExpiry;
 use keswick_keys::gateway::actor::GatewayActor;
 use keswick_keys::gateway::messages::ReplaceStore;
-use keswick_keys::gateway::{self, KeyCreationSettings, KeystoreHandle};
+use keswick_keys::gateway::{self, KeystoreHandle};
+use keswick_keys::predefined_keys::{
+    KeyCreationSettings, check_reload, ensure_keys, ensure_keys_when_possible,
+};
 use keswick_telemetry::metrics::{MetricExport, Metrics};
 use tokio::sync::{oneshot, watch};
 
@@ -38,7 +41,7 @@ use super::audit_log;
 use super::cluster::{ClusterStartupSettings, RunningCluster};
 use super::config_summary::after_reload;
 use super::error::NodeError;
-use super::key_location::{NextKeystore, PreparedKeystore, create_predefined_keys};
+use super::key_location::{NextKeystore, PreparedKeystore};
 use super::keystore::migration::CurrentMigration;
 use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
@@ -271,11 +274,13 @@ impl Node {
         self.routes.publish(routes);
 
         // Send the new settings to the other actors.
+        // New settings empty the cache, which may have the only usable keys of a failed keystore.
+        if keystore_error.is_none() {
+            replies.push(send_with_reply(&self.cache_actor, "cache", |reply| {
+                ReplaceExpiry { expiry, reply }
+            }));
+        }
         replies.extend([
-            send_with_reply(&self.cache_actor, "cache", |reply| ReplaceExpiry {
-                expiry,
-                reply,
-            }),
             send_with_reply(&self.authz, "authorization", |reply| {
                 ReplaceConfiguredPolicies { policies, reply }
             }),
@@ -366,9 +371,13 @@ impl Node {
             .ensure_no_keys_lost(&*current, &self.migration, names)
             .await?;
 
+        let allows_missing_keys = keystore.allow_missing_keys;
         let next = keystore
             .prepare_reload(&self.migration, self.cluster.as_ref())
             .await?;
+        if !allows_missing_keys {
+            check_reload(&self.cache, &*next.store, names).await?;
+        }
 
         // Make the keys that are created below appear in the audit log.
         key_creation.recorder.connect(self.audit.audit_log());
@@ -377,15 +386,13 @@ impl Node {
                 cluster.use_secrets(secrets)?;
                 // Create the keys only now, because this node may need the new root keys to reach
                 // the other nodes.
-                self.gateway.create_keys_when_possible(
-                    &next.store,
-                    names.to_vec(),
-                    key_creation.clone(),
-                );
+                let settings = key_creation.clone();
+                ensure_keys_when_possible(&self.gateway, &next.store, names.to_vec(), settings);
             }
-            _ => create_predefined_keys(&*next.store, names, key_creation).await?,
+            _ => ensure_keys(&*next.store, names, key_creation).await?,
         }
 
+        self.gateway.use_note(&key_creation.note);
         Ok(next)
     }
 

@@ -136,6 +136,10 @@ pub struct NodeReport {
     /// reports of other members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clients_key_problem: Option<String>,
+    /// Predefined keys that are missing, because a removed key has the name; omitted in the reports
+    /// of other members.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused_keys: Vec<String>,
     /// Status of the key cache.
     pub cache: CacheStatus,
     /// State of the audit log, or `None` if there is none.

@@ -5,13 +5,14 @@ Run it as root, through `scripts/testing/isolate.sh --loopback`.
 """
 
 import argparse
+import json
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from machines import Cluster, Event, Machine, shell, workspace
 from processes import wait_for
-from store import GRANT, Load, Sidecar, Store
+from store import GRANT, KES_RULES, Load, Sidecar, Store
 
 
 @contextmanager
@@ -113,6 +114,9 @@ def revoked_and_empty(cluster: Cluster, victim: Machine) -> Iterator[None]:
 
 FORBID_CREATION = """kes policy create --force minio - <<<'{"allow": ["/v1/key/generate/*", "/v1/key/decrypt/*", "/v1/status"]}'"""
 
+# The policy of MinIO's documentation for KES, with which MinIO may create its default key.
+KES_POLICY = f"kes policy create --force minio - <<<'{json.dumps({'allow': KES_RULES})}'"
+
 # Each way to withdraw the default key without `--yes` must fail, even after the removal of its protection.
 UNCONFIRMED = """kes key rotate minio-default; kes key edit --deletion-allowed true minio-default
     for command in 'rm minio-default' 'version '{disable,rm,purge}' minio-default 1'; do
@@ -145,6 +149,10 @@ NO_ACCESS: dict[str, Event] = {
     "missing-key": commands(
         "kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default",
         "kes key restore minio-default; kes access grant minio",
+    ),
+    "removed-key": commands(
+        f"{KES_POLICY}; kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default",
+        f"kes key restore minio-default; {GRANT} --force",
     ),
     "outage": outage,
     "restore": restore,

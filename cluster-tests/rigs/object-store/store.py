@@ -18,6 +18,9 @@ GRANT = "kes key create --if-missing minio-default && kes access grant minio --k
 AT_SIDECAR = "cd minio-access; curl -fsS --cacert sidecar.crt --cert client.crt --key client.key https://127.0.0.1:7370"
 FIRST_PORT = 9001
 
+# What MinIO's documentation for KES lets MinIO do.
+KES_RULES = ["/v1/key/create/*", "/v1/key/generate/*", "/v1/key/decrypt/*", "/v1/key/list/*", "/v1/status"]
+
 # The bucket `auto` relies on MINIO_KMS_AUTO_ENCRYPTION. The bucket `rule` has its own encryption rule.
 BUCKETS = ("auto", "rule")
 

@@ -39,7 +39,7 @@ pub(super) const MAY_SLEEP: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/keys/gateway/pending_keys.rs",
+        "src/keys/predefined_keys.rs",
         "time is paused: a sleep only moves the clock",
     ),
     (

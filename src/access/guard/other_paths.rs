@@ -58,34 +58,38 @@ impl Guard {
     ///
     /// [`Refusal::NotAllowed`] if a rule matches.
     pub fn check_deny_rules(&self, request: &Request<'_>, path: &str) -> Result<(), Refusal> {
-        let policies = self.authorizer.policies();
-        if policies.is_admin(&request.identity) {
-            return Ok(());
-        }
-        let Some(assigned) = policies.assigned_policy(&request.identity) else {
+        let Some(denied) = self.denial_by_rule(request, path) else {
             return Ok(());
         };
-
         let ignores_case = (self.ignores_case)();
-        let rule = if ignores_case {
+        let reason = DenialReason {
+            denied,
+            ignores_case,
+        };
+        Err(self.refuse_other_path(request, path, &reason))
+    }
+
+    /// Returns how a `deny` rule of the client forbids `path`, or `None` if no rule does.
+    pub fn denial_by_rule(
+        &self,
+        request: &Request<'_>,
+        path: &str,
+    ) -> Option<AccessDenied<'static>> {
+        let policies = self.authorizer.policies();
+        if policies.is_admin(&request.identity) {
+            return None;
+        }
+
+        let assigned = policies.assigned_policy(&request.identity)?;
+        let rule = if (self.ignores_case)() {
             assigned.policy.matching_deny_rule_ignoring_case(path)
         } else {
             assigned.policy.matching_deny_rule(path)
         };
-        let Some(rule) = rule.cloned() else {
-            return Ok(());
-        };
-
-        let policy = Arc::clone(assigned.name);
-        let denied = AccessDenied::Rule { policy, rule };
-        Err(self.refuse_other_path(
-            request,
-            path,
-            &DenialReason {
-                denied,
-                ignores_case,
-            },
-        ))
+        Some(AccessDenied::Rule {
+            policy: Arc::clone(assigned.name),
+            rule: rule?.clone(),
+        })
     }
 
     /// Logs that the client may not use `path`, which is not the path of its request, and returns

@@ -16,6 +16,7 @@ use keswick_base::text::printable::truncate;
 use keswick_base::text::redaction::{redact_name, redact_urls};
 use keswick_cluster::SecretError;
 use keswick_crypto::signing::SignatureError;
+use keswick_keys::predefined_keys::parse_key_names;
 use keswick_keys::{KeyError, USES};
 use keswick_keystore::StoreError;
 use keswick_state_machine::VersionStage;
@@ -156,6 +157,18 @@ pub(crate) async fn explain_clients_key(api: &Api) -> Option<String> {
     let name = KeyName::parse(&routes.aws()?.clients_key)?;
     let error = api.keys().check_clients_key(name).await.err()?;
     explain_key(api, name.as_str(), &error).map(|(_, cause)| cause)
+}
+
+/// Returns the predefined keys that the server has refused to create, and that are still missing.
+pub(crate) async fn refused_keys(api: &Api) -> Vec<String> {
+    let mut missing = Vec::new();
+    let refused = api.config.load().refused_keys.load_full();
+    for name in parse_key_names(&refused) {
+        if !api.keys().exists(name).await.unwrap_or(false) {
+            missing.push(name.to_string());
+        }
+    }
+    missing
 }
 
 /// Returns the part of the key that `error` is about.

@@ -5,7 +5,7 @@
 
 use keswick_base::name::KeyName;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
-use keswick_keys::gateway::{KeyCreationSettings, ensure_keys};
+use keswick_keys::predefined_keys::{KeyCreationSettings, ensure_keys};
 use keswick_keystore::testing::memory::MemoryStore;
 
 use super::*;
@@ -71,7 +71,7 @@ async fn every_server_protects_a_clients_key_created_by_another_server() {
         ..KeyCreationSettings::default()
     };
     let name = KeyName::parse("s3-clients").expect("a name");
-    ensure_keys(&*store, &[name], &creator)
+    ensure_keys(&*store, &[name.to_string()], &creator)
         .await
         .expect("created");
 

@@ -76,8 +76,12 @@ pub(super) async fn create(
         _ => Cipher::preferred(),
     };
 
-    let edit = initial_settings(&settings)?;
+    let mut edit = initial_settings(&settings)?;
     permission.check_deny_rules(api.guard(), &edit)?;
+    // Vault deletes a key only after `deletion_allowed` is set.
+    if settings.deletion_allowed.is_none() && api.keys().may_protect_by_default(&permission) {
+        edit.is_protected = Some(true);
+    }
 
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();

@@ -8,6 +8,7 @@ use arc_swap::{ArcSwap, Guard};
 /// A value that readers load without blocking and that a writer replaces as a whole.
 ///
 /// Hot path: `load` is two atomic operations and takes no lock. Clones share the value.
+#[derive(Default)]
 pub struct Published<T>(Arc<ArcSwap<T>>);
 
 impl<T> Published<T> {

@@ -50,7 +50,6 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     // that restarts in a loop would otherwise retry them until the account is locked.
     if let Some(cache) = keswick_base::os::cache::directory() {
         rejected_credentials::remember_in(&cache);
-        keswick_keystore::used_directories::remember_in(&cache);
     }
 
     let lock_memory = !args.dev;

@@ -381,6 +381,10 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
         })
     }
 
+    fn deletion_count(&self) -> u64 {
+        self.claims.replica().with_state(State::delete_epoch)
+    }
+
     fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
         Box::pin(async move { self.get(name).await.map(StoredKey::from) })
     }

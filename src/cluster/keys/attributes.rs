@@ -42,6 +42,20 @@ impl<R: Replica> RaftKeyStore<R> {
             .map_err(|rejection| propose_error(ProposeError::Rejected(rejection)))
     }
 
+    /// Checks that the key `name` may lose a version. The state machine protects only whole keys.
+    pub(crate) async fn check_unprotected(&self, name: &str) -> Result<(), StoreError> {
+        let key = self.current_key_id(name).await?;
+        let is_protected = |state: &State| {
+            state
+                .attributes(name, key)
+                .is_some_and(|key| key.is_protected)
+        };
+        if self.raft.with_state(is_protected) {
+            return Err(propose_error(ProposeError::Rejected(Rejection::Protected)));
+        }
+        Ok(())
+    }
+
     /// Applies `edit` to the attributes of the existing key `name`.
     pub(crate) async fn edit(&self, name: &str, edit: &KeyEdit) -> Result<(), StoreError> {
         self.catch_up().await?;

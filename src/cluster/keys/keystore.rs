@@ -151,6 +151,12 @@ impl<R: Replica> RaftKeyStore<R> {
         check_memory_for_new_key(&self.raft, self, command).await?;
 
         let name = command.name().as_str();
+        if let Change::Remove(_)
+        | Change::Purge(Deleted::Version(_) | Deleted::AddedVersion(..), _) = command.change
+        {
+            self.check_unprotected(name).await?;
+        }
+
         let change_setting = |change| {
             self.change_key(name, move |name, key| Op::ChangeSetting {
                 name,

@@ -275,6 +275,10 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
         self.store(self.location()).may_have_unseen_deletion(name)
     }
 
+    fn deletion_count(&self) -> u64 {
+        self.coordinated.deletion_count()
+    }
+
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
         // Treat a missing version like a missing key: a lagging node may still read the former
         // keystore, which lacks later versions.

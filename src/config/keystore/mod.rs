@@ -50,6 +50,30 @@ pub enum KeystoreConfig {
 }
 
 impl KeystoreConfig {
+    /// Returns the settings that say where an external keystore has its keys, as they are written.
+    /// Returns `None` for a cluster's own storage and for a central server.
+    pub fn location(&self) -> Option<String> {
+        let parts: &[&str] = match self {
+            Self::Fs(FsConfig { path }) | Self::EncryptedFs(EncryptedFsConfig { path, .. }) => {
+                &[path.to_str().unwrap_or_default().trim_end_matches('/')]
+            }
+            Self::Vault(vault) => &[
+                &vault.endpoints.join(" "),
+                &vault.namespace,
+                &vault.engine,
+                &vault.prefix,
+            ],
+            Self::Fortanix(fortanix) => &[&fortanix.endpoint, &fortanix.group_id],
+            Self::KeySecure(keysecure) => &[&keysecure.endpoint, &keysecure.domain],
+            Self::Gcp(gcp) => &[&gcp.endpoint, &gcp.project_id],
+            Self::Aws(aws) => &[&aws.endpoint, &aws.region],
+            Self::Azure(azure) => &[&azure.endpoint],
+            Self::Entrust(entrust) => &[&entrust.endpoint, &entrust.vault_id, &entrust.box_id],
+            Self::Kes(_) | Self::Cluster => return None,
+        };
+        Some(format!("{}\n{}", self.section(), parts.join("\n")))
+    }
+
     /// Returns the directory of the key files, or `None` if the keystore is not a directory.
     pub fn directory(&self) -> Option<&Path> {
         match self {

@@ -405,14 +405,8 @@ fn outdates_cached_key(change: &Change, result: &Result<ChangeOutcome, StoreErro
         (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => true,
         // Keep the cached key. Clients retry creations and deletions during a keystore outage, when
         // the cache has the only usable copy.
-        (
-            Change::Create(..)
-            | Change::CreateWith(..)
-            | Change::CreateSigning { .. }
-            | Change::Import(..)
-            | Change::Delete,
-            Err(_),
-        ) => false,
+        (_, Err(_)) if change.creates_key() => false,
+        (Change::Delete, Err(_)) => false,
         // The cache holds no attributes.
         (Change::Edit(_) | Change::Alias(..), _) => false,
         // Even a failed change may have taken effect.

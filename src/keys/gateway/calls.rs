@@ -9,7 +9,7 @@ use keswick_base::cluster_error::ClusterError;
 use keswick_base::limits::STORE_CALL_TIMEOUT;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::tasks::task;
-use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::command::{Change, ChangeOutcome, KeyCommand};
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::unavailable::cluster_unavailable;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
@@ -25,13 +25,10 @@ use tracing::{Instrument as _, Span};
 use super::handle::{CurrentStore, KeystoreHandle, SHORT_NAME, StoreStatus, timed_out};
 use super::health::{CallOutcome, Health, StoreCall};
 use super::pending_keys::KeyIsPending;
+use crate::limits::REMOTE_LISTING_TIMEOUT;
 
 /// Timeout for a keystore status request.
 const STORE_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Timeout for listing a remote keystore, which takes one request per page. Each request has its
-/// own timeout, and the client waits only as long as the timeout of its route allows.
-const REMOTE_LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Cancels a task when its caller is cancelled.
 struct AbortOnDrop(AbortHandle);
@@ -56,8 +53,21 @@ impl KeystoreHandle {
         let (operation, verb) = StoreCall::of(&command.change);
         let span = keystore_span(verb, Some(command.name()));
         let current = self.current();
-        let call = current.store.change(command);
-        self.run(operation, &current.health, span, call).await
+        let note = self.note();
+        let call = note.change(&*current.store, command);
+        let result = self.run(operation, &current.health, span, call).await;
+
+        let is_outage = result.as_ref().is_err_and(StoreError::is_transient);
+        if matches!(command.change, Change::Delete) && !is_outage {
+            self.update_note().await;
+        }
+        result
+    }
+
+    /// Brings the [`KeystoreNote`](super::KeystoreNote) up to date after keys were deleted, or
+    /// created elsewhere. Returns whether a keystore that needs a note still has none.
+    pub async fn update_note(&self) -> bool {
+        self.note().update(&*self.current().store).await
     }
 
     /// Reads all versions of a key from the given keystore, using
@@ -76,7 +86,11 @@ impl KeystoreHandle {
 
         let health = Arc::clone(&current.health);
         let key = OwnedKeyName::from(name);
-        let call = async move { current.store.get_all(key.borrowed(), wanted).await };
+        let note = self.note();
+        let call = async move {
+            let read = current.store.get_all(key.borrowed(), wanted);
+            note.observe(&*current.store, key.borrowed(), read).await
+        };
         let span = keystore_span("get", Some(name));
         let result = self
             .spawn(StoreCall::Get, Arc::clone(&health), span, call)
@@ -120,7 +134,14 @@ impl KeystoreHandle {
     ) -> Result<Page, StoreError> {
         let current = self.current();
         let prefix = prefix.to_owned();
-        let call = async move { current.store.list(&prefix, start.as_deref(), limit).await };
+        let note = self.note();
+        let call = async move {
+            let page = current.store.list(&prefix, start.as_deref(), limit).await?;
+            if page.names.is_empty() {
+                note.check(&*current.store).await?;
+            }
+            Ok(page)
+        };
         self.read(StoreCall::List, "list", None, call).await
     }
 
@@ -183,7 +204,11 @@ impl KeystoreHandle {
         current: Arc<CurrentStore>,
     ) -> Result<Duration, StoreError> {
         let health = Arc::clone(&current.health);
-        let call = async move { current.store.status().await };
+        let note = self.note();
+        let call = async move {
+            note.recheck(&*current.store).await?;
+            current.store.status().await
+        };
         let span = keystore_span("status", None);
         self.spawn(StoreCall::Status, health, span, call).await
     }

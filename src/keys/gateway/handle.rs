@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::failure_log::FailureLog;
 use super::health::{CallCounters, CallOutcome, CallStatistics, Health, HealthView};
+use super::keystore_note::KeystoreNote;
 
 /// Keystore name to use in errors that originate in the gateway. It matches MinIO KES.
 pub(super) const SHORT_NAME: &str = "kes";
@@ -65,6 +66,7 @@ pub(super) struct GatewayShared {
     /// Names of the keys from the configuration that a task is still creating. That task owns the
     /// list, so the weak reference expires when the task ends.
     pub(super) pending_keys: Published<Weak<Vec<String>>>,
+    note: Published<Arc<KeystoreNote>>,
     /// Serializes replacements of `current`.
     writer: Mutex<()>,
     runtime: Handle,
@@ -158,6 +160,7 @@ impl KeystoreHandle {
             errors: AtomicU64::new(0),
             refusals: FailureLog::default(),
             pending_keys: Published::new(Weak::new()),
+            note: Published::default(),
             writer: Mutex::new(()),
             runtime,
         };
@@ -171,6 +174,15 @@ impl KeystoreHandle {
     /// because it is closed when it is replaced.
     pub fn store(&self) -> Arc<dyn KeyStore> {
         Arc::clone(&self.shared.current.load().store)
+    }
+
+    /// Makes all calls use `note`, which belongs to the configured keystore.
+    pub fn use_note(&self, note: &Arc<KeystoreNote>) {
+        self.shared.note.publish(Arc::clone(note));
+    }
+
+    pub(super) fn note(&self) -> Arc<KeystoreNote> {
+        Arc::clone(&self.shared.note.load())
     }
 
     /// Returns the *keystore generation*: a counter that each cached key stores, so increasing it

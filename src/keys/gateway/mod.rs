@@ -8,16 +8,13 @@ mod calls;
 mod failure_log;
 mod handle;
 mod health;
+mod keystore_note;
 pub mod messages;
 mod pending_keys;
-mod predefined_keys;
 
 pub(crate) use handle::CurrentStore;
 pub use handle::{KeystoreHandle, KeystoreStatusSnapshot, StoreStatus};
 pub use health::StoreCall;
 pub use health::{CallOutcome, Failure, HealthView};
+pub use keystore_note::{KeysMissing, KeystoreNote};
 pub use pending_keys::KeyIsPending;
-pub use predefined_keys::{
-    EnsureKeyCause, EnsureKeysError, KeyCreationSettings, clients_key_warning, ensure_keys,
-    parse_key_names,
-};

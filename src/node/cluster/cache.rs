@@ -55,6 +55,10 @@ impl RunningCluster {
             cache.clone(),
             progress_sender,
         )));
+        drop(task::spawn(follow_keystore_use(
+            raft.clone(),
+            gateway.clone(),
+        )));
         drop(task::spawn(follow_staleness(raft, gateway)));
 
         cache
@@ -115,6 +119,18 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, progress_sender: watc
             _ => cache.gateway().start_new_generation(),
         }
         deletions = deletions_now;
+    }
+}
+
+/// Updates this node's note on its external keystore when other nodes create or delete keys.
+async fn follow_keystore_use(raft: RaftHandle, gateway: KeystoreHandle) {
+    let mut index = raft.local().applied_index();
+    while raft.local().wait_for_applied(index + 1).await {
+        index = raft.local().applied_index();
+        // Without a note, each update lists the keystore, so limit their rate.
+        if gateway.update_note().await {
+            tokio::time::sleep(STALENESS_INTERVAL).await;
+        }
     }
 }
 

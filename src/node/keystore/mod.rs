@@ -7,7 +7,7 @@ pub mod open;
 
 use std::sync::Arc;
 
-use keswick_keys::gateway::parse_key_names;
+use keswick_keys::predefined_keys::parse_key_names;
 use keswick_keystore::KeyStore;
 use keswick_keystore::replacement::{
     KeystoreMismatch, ensure_can_replace, ensure_same_or_complete,

@@ -12,7 +12,7 @@ use keswick_base::name::KeyName;
 use keswick_base::os::{os_error, system};
 use keswick_cluster::SnapshotDestination;
 use keswick_config::{self as config, Config, KeystoreConfig, MigrateConfig};
-use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
+use keswick_keys::predefined_keys::{KeyCreationSettings, clients_key_warning};
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_keystore::migration::{check_pair, check_usable};
 use keswick_keystore::{Extension, KeyStore, StoreError};
@@ -22,6 +22,7 @@ use keswick_wire::diagnosis::{FolderFacts, NO_INODES};
 use crate::audit_log::LogReadiness;
 use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
+use crate::keystore::known_keys::{awaited_directory, check_mounted, load_note};
 use crate::keystore::{MIGRATE_FROM, open};
 use crate::listen::listen_address;
 use crate::secrets::root_key_file::{plain_copy_warning, read_protections};
@@ -33,6 +34,10 @@ use crate::{audit_log, export, routes};
 
 /// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";
+
+/// What a check can't know about an empty keystore without a note.
+const EMPTY_KEYSTORE: &str =
+    "whether the empty keystore has had keys, unless this is the server's user and environment";
 
 /// Findings from a configuration check that passed.
 #[derive(Default)]
@@ -63,7 +68,7 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
 
     let copy_warning = plain_root_key_warning(&config);
 
-    let mut findings = match check_config(config, address).await {
+    let mut findings = match check_config(config, path, address).await {
         Ok(findings) => findings,
         Err(error) => return Err(files.explain(error).await),
     };
@@ -102,13 +107,16 @@ fn skip_unresponsive_folders(config: &mut Config, folders: &[FolderFacts]) {
     }
 }
 
-async fn check_config(config: Config, address: Option<&str>) -> Result<Findings, NodeError> {
+async fn check_config(
+    config: Config,
+    path: &Path,
+    address: Option<&str>,
+) -> Result<Findings, NodeError> {
     let prepared = NonKeystoreConfig::from_config(
         &config,
         &TlsSettings::from_config(&config),
         Timestamp::now(),
     )?;
-    let creation_settings = key_creation_settings(&config);
     let audit_settings = audit_log::settings(&config);
 
     if let Some(address) = address.or(config.address.as_deref()) {
@@ -120,6 +128,20 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         warnings: prepared.warnings,
         ..Findings::default()
     };
+    let note = load_note(
+        &config,
+        path,
+        /* may_write */ false,
+        &mut findings.warnings,
+    );
+    if let Some(directory) = awaited_directory(&config) {
+        check_mounted(directory, &note)?;
+    }
+    let creation_settings = KeyCreationSettings {
+        note: Arc::new(note),
+        ..key_creation_settings(&config)
+    };
+
     let expiry_warning = prepared
         .tls
         .validity_seconds()
@@ -160,6 +182,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         config.keystore,
         config.migrate,
         config.allow_missing_keys,
+        config.cluster.is_some(),
         &creation_settings,
         &mut findings,
     ))
@@ -202,6 +225,7 @@ async fn check_keystores(
     keystore: KeystoreConfig,
     migrate: Option<MigrateConfig>,
     allow_missing_keys: bool,
+    is_node: bool,
     creation_settings: &KeyCreationSettings,
     findings: &mut Findings,
 ) -> Result<(), NodeError> {
@@ -229,6 +253,20 @@ async fn check_keystores(
         // With `allow_missing_keys`, the server also serves an incomplete keystore.
         if !allow_missing_keys {
             check_migration_state(&open_stores, findings).await?;
+        }
+
+        // The note belongs to the old keystore of a migration, which comes first.
+        if let Some(store) = open_stores
+            .first()
+            .filter(|store| store.central().is_none())
+        {
+            match creation_settings.note.preview(&**store).await {
+                Ok(false) => {}
+                Ok(true) => findings.unchecked.push(EMPTY_KEYSTORE.to_owned()),
+                // A node starts anyway, and its cluster may have deleted the keys.
+                Err(error) if is_node => findings.warnings.push(error.to_string()),
+                Err(error) => return Err(error.into()),
+            }
         }
         Ok::<_, NodeError>(())
     };
@@ -401,6 +439,7 @@ fn check_missing_directory(
     findings.warnings.push(format!(
         "{section}: directory '{path}' does not exist; the server would create an empty one"
     ));
+    findings.unchecked.push(EMPTY_KEYSTORE.to_owned());
     Ok(())
 }
 

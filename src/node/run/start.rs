@@ -32,8 +32,9 @@ use keswick_base::tasks::task;
 use keswick_cluster::{InMemoryKeyStore, KeyShareCollector, PolicyAdmin};
 use keswick_keys::cache::KeyCache;
 use keswick_keys::cache::actor::KeyCacheActor;
+use keswick_keys::gateway::KeystoreHandle;
 use keswick_keys::gateway::actor::GatewayActor;
-use keswick_keys::gateway::{KeyCreationSettings, KeystoreHandle};
+use keswick_keys::predefined_keys::{KeyCreationSettings, ensure_keys_when_possible};
 use keswick_keystore::KeyStore;
 use keswick_keystore::connecting::ConnectingKeyStore;
 use keswick_telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
@@ -450,8 +451,9 @@ fn start_gateway(
     new_exit_guard: impl Fn(&'static str) -> ActorExitGuard,
 ) -> (KeystoreHandle, Addr<GatewayActor>) {
     let gateway = KeystoreHandle::new(store, Handle::current());
+    gateway.use_note(&key_creation.note);
     if let Some(names) = pending_keys {
-        gateway.create_keys_when_possible(&gateway.store(), names, key_creation.clone());
+        ensure_keys_when_possible(&gateway, &gateway.store(), names, key_creation.clone());
     }
 
     let actor = GatewayActor::new(gateway.clone(), new_exit_guard("gateway")).start();

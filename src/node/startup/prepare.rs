@@ -9,8 +9,9 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use keswick_access::audit::{AuditLogSettings, OwnChangeRecorder};
+use keswick_access::audit::AuditLogSettings;
 use keswick_access::authz::policy_set::PolicySet;
 use keswick_api::ingress::tls::TlsState;
 use keswick_api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
@@ -25,7 +26,7 @@ use keswick_config::telemetry::telemetry_from_environment;
 use keswick_config::{self as config, Config, KeystoreConfig};
 use keswick_crypto::tls::pem;
 use keswick_keys::cache::ExpirySettings;
-use keswick_keys::gateway::KeyCreationSettings;
+use keswick_keys::predefined_keys::KeyCreationSettings;
 use keswick_keystore::StoreDescription;
 use keswick_login::Logins;
 use keswick_telemetry::levels::Levels;
@@ -37,7 +38,7 @@ use crate::error::NodeError;
 use crate::export::{self, TelemetryExportSettings};
 use crate::key_location::{PreparedKeyLocation, PreparedKeystore};
 use crate::keystore::KeystoreOpening;
-use crate::keystore::known_keys::{await_known_keys, directory_in_use};
+use crate::keystore::known_keys::{awaited_directory, check_mounted, load_note};
 use crate::keystore::migration::StoreFingerprints;
 use crate::keystore::open::UnconnectedKeystore;
 use crate::logs::{Telemetry, error_levels, format};
@@ -45,7 +46,7 @@ use crate::secrets::protection::repeated_key_warning;
 use crate::secrets::unseal::ConfigFile;
 use crate::startup::sidecar;
 use crate::tls::TlsSettings;
-use crate::waiting::SlowStepNotice;
+use crate::waiting::{SlowStepNotice, retry_while_unavailable};
 use crate::{audit_log, config_summary, logins, policies, routes};
 
 /// A validated configuration that is ready to be applied.
@@ -217,7 +218,7 @@ impl PreparedConfig {
         drop(notice);
         telemetry.configure(error_levels(&config), format(&config));
 
-        let prepared = Self::from_config(config, file, telemetry.started_at, None).await?;
+        let prepared = Self::from_config(config, path, file, telemetry.started_at, None).await?;
         Ok(Self {
             path: Some(path.to_owned()),
             ..prepared
@@ -235,7 +236,8 @@ impl PreparedConfig {
     /// Nothing is changed in that case.
     pub async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
         let file = ConfigFile::watch(path);
-        Self::from_config(config::load(path)?, file, applied.started_at, Some(applied)).await
+        let config = config::load(path)?;
+        Self::from_config(config, path, file, applied.started_at, Some(applied)).await
     }
 
     /// Prepares `config`. `applied` is `None` at startup, and the settings in use for a reload.
@@ -244,6 +246,7 @@ impl PreparedConfig {
     /// for its root key, an operator can correct the services that unwrap that key.
     async fn from_config(
         config: Config,
+        path: &Path,
         file: ConfigFile,
         started_at: Timestamp,
         applied: Option<&AppliedSettings>,
@@ -263,15 +266,27 @@ impl PreparedConfig {
             policies,
             cluster,
             logins,
-            warnings,
+            mut warnings,
             sidecar_identity,
         } = NonKeystoreConfig::from_config(&config, &tls_settings, started_at)?;
         check_sidecar_identity(sidecar_identity.as_ref(), applied)?;
 
-        let summary = config_summary::summarize(&config, &logins);
+        let note = Arc::new(load_note(
+            &config,
+            path,
+            /* may_write */ true,
+            &mut warnings,
+        ));
+        let key_creation = KeyCreationSettings {
+            note: Arc::clone(&note),
+            ..key_creation_settings(&config)
+        };
+        let summary = ConfigSummary {
+            refused_keys: key_creation.refused_keys.clone(),
+            ..config_summary::summarize(&config, &logins)
+        };
         let mut routes = routes::table(&config);
         routes.logins = logins;
-        let key_creation = key_creation_settings(&config);
         let fingerprints = StoreFingerprints::from_config(&config);
         let audit = audit_log::settings(&config);
 
@@ -282,14 +297,14 @@ impl PreparedConfig {
         let node_name = config.cluster.as_ref().map(|cluster| &*cluster.name);
         let metric_keys = config.telemetry.metric_keys;
         let allow_missing_keys = config.allow_missing_keys;
-        let key_directory = directory_in_use(&config);
+        let key_directory = awaited_directory(&config).map(Path::to_owned);
         let exports = export::settings(config.telemetry, node_name)?;
         drop(notice);
 
         let _notice = notice_at_start("the keystore");
         let opening = keystore_opening(&fingerprints, applied);
-        if let Some(directory) = &key_directory {
-            await_known_keys(directory, allow_missing_keys, opening).await?;
+        if let Some(directory) = key_directory.filter(|_| opening == KeystoreOpening::Start) {
+            retry_while_unavailable(async || check_mounted(&directory, &note), |_| {}).await?;
         }
         let open_store = PreparedKeyLocation::open(
             cluster.map(|cluster| cluster.with_config_file(file)),
@@ -514,6 +529,6 @@ pub(crate) fn key_creation_settings(config: &Config) -> KeyCreationSettings {
         admin: config.admin.to_string(),
         clients_key: config.aws_kms.clients_key.clone(),
         has_aws_clients: config.aws_kms.is_enabled,
-        recorder: OwnChangeRecorder::default(),
+        ..KeyCreationSettings::default()
     }
 }

@@ -69,6 +69,16 @@ pub struct KeyEdit {
     pub rotate_every: Option<u32>,
 }
 
+impl KeyEdit {
+    /// Returns the edit that only sets or lifts the protection against deletion.
+    pub fn protection(is_protected: bool) -> Self {
+        Self {
+            is_protected: Some(is_protected),
+            ..Self::default()
+        }
+    }
+}
+
 impl KeyAttributes {
     /// Returns the size in bytes that counts toward the limits.
     pub(crate) fn bytes(&self) -> usize {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::migration::{check_usable, mark_complete, mark_incomplete};
-use keswick_keystore::replacement::{LookupResult, is_empty, sample_names};
+use keswick_keystore::replacement::{LookupResult, sample_names};
 use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
 use keswick_keystore::testing::memory::MemoryStore;
 use keswick_keystore::{KeyStore, StoreError};
@@ -59,7 +59,6 @@ async fn the_requests_of_a_server_do_not_grow_with_the_keys() {
         }
         let store = open(&vault).await;
         check_usable(&store).await.expect("no marker");
-        assert!(!is_empty(&store, /* likely names */ &[]).await);
         assert!(matches!(sample_names(&store).await, LookupResult::There(_)));
         store.status().await.expect("up");
         create(&store, "new", "value").await.expect("created");
@@ -112,5 +111,5 @@ async fn markers_are_written_and_removed_repeatedly_despite_purge_protection() {
         mark_complete(&store).await.expect("removed");
         check_usable(&open(&vault).await).await.expect("no marker");
     }
-    assert!(is_empty(&store, /* likely names */ &[]).await);
+    assert!(matches!(sample_names(&store).await, LookupResult::Absent));
 }
