@@ -36,7 +36,7 @@ async fn a_key_is_kept_while_a_current_or_former_member_may_use_it() {
         voter.kes_ok("key rotate clock --every 3h");
         voter.until_printed("key info --json clock", "\"version\":2");
         voter.kes_ok("cluster remove node2");
-        let refusal = voter.kes_error("key purge k");
+        let refusal = voter.kes_error("key purge --yes k");
         assert!(refusal.contains("node2 (a former member)"), "{refusal}");
         voter.kes_ok("key restore k");
 
@@ -59,7 +59,7 @@ async fn a_restarted_node_knows_when_an_absent_member_has_stopped_serving() {
     voter.kes_ok("key rm --force k");
     wait_for("a purge", WAIT_TIMEOUT, || {
         voter
-            .kes(&["key", "purge", "-k", "k"])
+            .kes(&["key", "purge", "--yes", "-k", "k"])
             .status
             .success()
             .then_some(())

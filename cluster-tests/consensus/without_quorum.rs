@@ -191,7 +191,7 @@ async fn an_essential_key_is_kept_until_every_former_member_has_stopped() {
     // Other keys can be purged once the former member's `stale_reads` has passed.
     node.kes_ok("key rm --force ordinary");
     wait_for("a purge", WAIT_TIMEOUT, || {
-        node.kes(&["key", "purge", "-k", "ordinary"])
+        node.kes(&["key", "purge", "--yes", "-k", "ordinary"])
             .status
             .success()
             .then_some(())

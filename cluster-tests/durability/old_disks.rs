@@ -300,7 +300,7 @@ async fn the_last_current_disk_survives_two_old_ones() {
             &["cluster", "remove", "-k", "node3"][..],
             &["cluster", "remove", "-k", "node2"],
             &["cluster", "root-key", "rotate", "-k"],
-            &["key", "purge", "-k", "old-4"],
+            &["key", "purge", "--yes", "-k", "old-4"],
         ] {
             let refused = cluster.nodes[0].kes(irreversible);
             let message = String::from_utf8_lossy(&refused.stderr);

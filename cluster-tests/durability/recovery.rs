@@ -306,7 +306,7 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
         "version disable first-disabled 1",
         "version disable purged 1",
         "version rm purged 1",
-        "version purge purged 1 --skip-member-check",
+        "version purge --yes purged 1 --skip-member-check",
     ] {
         key(node, line);
     }

@@ -33,7 +33,7 @@ async fn the_removal_of_a_key_that_can_be_undeleted_needs_a_confirmation() {
     });
     let shown = terminal.finish();
     assert!(
-        shown.contains("undelete") && shown.contains("Kept"),
+        shown.contains("undelete") && shown.contains("did not remove"),
         "{shown}"
     );
 

@@ -150,7 +150,7 @@ async fn a_purged_key_is_gone_from_the_disk() {
         !files_with(&run, &parts).is_empty(),
         "it could not be restored"
     );
-    succeeded(&kes(&server, &["key", "purge", "-k", "secret"]));
+    succeeded(&kes(&server, &["key", "purge", "--yes", "-k", "secret"]));
 
     let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     loop {
@@ -208,7 +208,7 @@ async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
     assert_eq!(refused.status, 409, "{}", refused.text());
     assert!(refused.text().contains(name), "{}", refused.text());
     let kes = |args: &[&str]| cluster.nodes[leader].kes(&[&["key"], args, &["-k"]].concat());
-    let refused = kes(&["purge", "removed"]);
+    let refused = kes(&["purge", "--yes", "removed"]);
     let complaint = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
         !refused.status.success()
@@ -228,11 +228,11 @@ async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
     // The purge succeeds once all members know of the removal.
     succeeded(&kes(&["version", "disable", "rotated", "1"]));
     succeeded(&kes(&["version", "rm", "rotated", "1"]));
-    succeeded(&kes(&["version", "purge", "rotated", "1"]));
+    succeeded(&kes(&["version", "purge", "--yes", "rotated", "1"]));
     cluster.nodes[isolated].kill();
     let kes = |args: &[&str]| cluster.nodes[leader].kes(&[&["key"], args, &["-k"]].concat());
     succeeded(&kes(&["rm", "removed"]));
-    succeeded(&kes(&["purge", "--skip-member-check", "removed"]));
+    succeeded(&kes(&["purge", "--yes", "--skip-member-check", "removed"]));
     let left = send_ok(admin, "GET", "/v1/key/deleted/*", &Value::Null).await;
     assert_eq!(left["keys"], json!([]), "{left}");
 }

@@ -41,7 +41,12 @@ async fn the_admin_restores_and_purges_secrets_which_are_never_listed_as_keys() 
     node.kes_ok(&format!("kv restore --id {} secret/a", &id[..8]));
     node.kes_ok("kv purge --force secret/a");
     assert_kes(node, "kv purge secret/a", 1, &["there is none"]);
-    assert_kes(node, "kv purge --version 1 secret/a", 1, &["not destroyed"]);
+    assert_kes(
+        node,
+        "kv purge --yes --version 1 secret/a",
+        1,
+        &["not destroyed"],
+    );
 
     kv.change("destroy", "a", &[1, 2]).await;
     assert_eq!(
@@ -50,7 +55,7 @@ async fn the_admin_restores_and_purges_secrets_which_are_never_listed_as_keys() 
             .count(),
         2
     );
-    node.kes_ok("kv purge --version 1 secret/a");
+    node.kes_ok("kv purge --yes --version 1 secret/a");
     assert_kes(
         node,
         "kv restore --version 1 secret/a",

@@ -53,6 +53,11 @@ impl Operator<'_> {
             (":7373", format!(":{api}")),
             (":7374", format!(":{peers}")),
             (" -o kes -g kes", String::new()),
+            // The reader answers at a terminal.
+            (
+                "kes key purge my-key",
+                "kes key purge --yes my-key".to_owned(),
+            ),
             ("kes-cluster/node1", format!("kes-cluster/node{node}")),
             ("/var/lib/kes/data", format!("{own}/data")),
             ("/var/backups/kes", format!("{own}/backups")),
@@ -285,7 +290,7 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
 
     operator
         .reader
-        .assert_works("kes key rm aws-kms-clients && kes key create aws-kms-clients");
+        .assert_works("k=aws-kms-clients; kes key edit --deletion-allowed true $k && kes key rm $k && kes key create $k");
     let replaced = aws_secrets(operator);
     assert_ne!(replaced, secrets, "the secrets come from the former key");
 

@@ -178,9 +178,13 @@ async fn the_purge_of_a_version_warns_of_recent_requests_for_it() {
     assert_eq!(put(server, "app", "decrypt/my-app", &old).await, 400);
     until_finding(server, "disabled_key", "kes key version restore my-app 1");
 
-    // Without a terminal, the command only warns, and still purges.
+    // With `--yes`, the command only warns, and still purges.
     for version in versions {
-        let output = kes(server, "admin", &format!("key version purge {version}"));
+        let output = kes(
+            server,
+            "admin",
+            &format!("key version purge --yes {version}"),
+        );
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{errors}");
         assert!(output.stdout.is_empty());
@@ -224,13 +228,13 @@ async fn an_unusable_key_is_named_with_its_client_and_the_command_that_helps() {
             "kes key enable my-app",
         ),
         (
-            "key rm my-app",
+            "key rm --yes my-app",
             404,
             "removed_key",
             "kes key restore my-app",
         ),
         (
-            "key create my-app",
+            "key create --yes my-app",
             400,
             "bad_ciphertext",
             "kes key restore --add my-app",

@@ -17,7 +17,6 @@ mod cluster;
 mod command_line;
 mod completion;
 mod connect;
-mod default_keys;
 mod diagnose;
 mod diagnosis;
 mod failure;

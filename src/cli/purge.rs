@@ -1,26 +1,12 @@
-//! Confirms and reports the purge of a key, a version or a KV secret.
+//! Reports the purge of a key, a version or a KV secret.
 
 use keswick_base::text::printable::escape_for_display;
 
 use crate::failure::Failure;
 use crate::terminal::output::{print_stderr, report_change};
-use crate::terminal::question::{can_ask, prompt_yes_no};
 
-/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if there is
-/// no user to ask.
-pub(crate) async fn confirm_purge(subject: &str) -> Result<bool, Failure> {
-    let question = format!("Remove {subject} for good? It cannot be restored afterwards.");
-    Ok(!can_ask() || confirm_or_keep(&question, subject).await?)
-}
-
-/// Returns whether the user confirms `question`. Otherwise reports that `subject` was kept.
-pub(crate) async fn confirm_or_keep(question: &str, subject: &str) -> Result<bool, Failure> {
-    let is_confirmed = prompt_yes_no(question).await?;
-    if !is_confirmed {
-        print_stderr(&format!("Kept {subject}\n"));
-    }
-    Ok(is_confirmed)
-}
+/// Why a purge or a final removal needs a confirmation.
+pub(crate) const IS_FINAL: &str = "it cannot be restored afterwards";
 
 /// Reports that `subject` was purged. `pending` names the nodes whose disks may still have it.
 /// `result` has the JSON fields that identify it, and is printed if `json` is set.

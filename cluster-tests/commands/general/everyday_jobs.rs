@@ -33,7 +33,7 @@ fn the_examples_of_the_help_texts_work_in_their_order() {
     NewCluster::init(1).succeeds(&format!(
         r#"{EXAMPLES}; trap 'kill $(jobs -p)' EXIT
         (mkdir other; cd other; examples init)
-        kes() {{ if [ "$1" = init ]; then command kes "$@" --port ${{KES_SERVER##*:}}; elif [ "$1" = server ]; then exec kes "$@"; else command kes "$@"; fi; }}
+        kes() {{ if [ "$1" = init ]; then command kes "$@" --port ${{KES_SERVER##*:}}; elif [ "$1" = server ]; then exec kes "$@"; elif [ "$2" = purge ]; then command kes "$@" --yes; else command kes "$@"; fi; }}
         examples; kes cluster upgrade; echo secret >password.txt
         for name in info ls encrypt decrypt dek hmac rotate rewrap disable enable; do examples key $name; done
         for name in disable rm restore enable; do examples key version $name; done

@@ -126,7 +126,7 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
     for command in ["rm k", "version rm k 1", "version purge k 1"] {
         let mut terminal = prompt(command);
         terminal.type_in("n\n");
-        assert!(finish(terminal).contains("Kept "), "{command}");
+        assert!(finish(terminal).contains("did not "), "{command}");
 
         // A shell ends its loop only if the command dies of the signal.
         let mut terminal = prompt(command);
@@ -138,13 +138,12 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
 
     assert!(cluster.output("kes key info k").contains("disabled"));
 
-    // The server could be back in time for the removal.
+    // The server could be back in time for the removal, so a failed check ends the command or asks.
     server.kill();
-    for command in ["rm k", "version rm k 1"] {
-        let mut terminal = prompt(command);
-        terminal.type_in("n\n");
-        assert!(finish(terminal).contains("Kept "), "{command}");
-    }
+    cluster.fails("kes key rm k", "/v1/identity/self/describe");
+    let mut terminal = prompt("version rm k 1");
+    terminal.type_in("n\n");
+    assert!(finish(terminal).contains("did not "));
 }
 
 #[test]

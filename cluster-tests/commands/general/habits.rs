@@ -90,10 +90,9 @@ fn reports_about_keys_are_true() {
     cluster.succeeds(
         "kes access grant --keys 'm*' --preset object-store --no-protect app; kes key rm m",
     );
-    assert!(
-        cluster
-            .succeeds("KES_API_KEY=$(cat app-access/apikey) kes key create --if-missing m 2>&1")
-            .contains("may not check")
+    cluster.fails(
+        "KES_API_KEY=$(cat app-access/apikey) kes key create --if-missing m",
+        "kes key restore m",
     );
 
     cluster.succeeds("kes key create --type ed25519 s; touch signature");

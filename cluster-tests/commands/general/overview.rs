@@ -121,6 +121,7 @@ fn an_api_that_is_not_loaded_and_an_unusable_key_of_the_aws_clients_show() {
     assert!(!description.contains("hmac"), "{description}");
     screen(&cluster, GRANT, 0);
 
+    cluster.succeeds("kes key edit --deletion-allowed true aws-kms-clients");
     for (fault, state, repair) in [
         ("disable", "is disabled", "enable"),
         ("rm --yes", "was removed", "restore"),

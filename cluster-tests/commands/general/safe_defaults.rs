@@ -1,7 +1,6 @@
 //! Tests that the usual commands replace nothing, share nothing and start nothing empty.
 
-use crate::commands::new_cluster::{NewCluster, finish};
-use crate::harness::command::pty::Terminal;
+use crate::commands::new_cluster::NewCluster;
 
 const GRANT: &str = "kes access grant minio --keys 'minio-*' --preset object-store";
 const AS_MINIO: &str = "KES_API_KEY=$(cat minio-access/apikey) kes";
@@ -70,7 +69,10 @@ fn a_script_neither_erases_the_keys_of_a_store_nor_gives_them_to_a_second_one() 
     );
 
     cluster.succeeds("kes key rotate minio-default; kes access revoke minio; kes key version disable minio-default 1");
-    cluster.fails("kes key version rm minio-default 1", "add '--yes'");
+    cluster.fails(
+        "kes key version rm --yes minio-default 1",
+        "deletion is not allowed",
+    );
 }
 
 #[test]
@@ -114,20 +116,6 @@ fn sharing_a_key_or_taking_a_right_needs_force() {
         r#"kes policy create void - <<<'{"deny": ["/v1/key/generate/*-internal"]}'"#,
         "would deny nothing",
     );
-}
-
-#[test]
-fn a_purge_in_a_pipeline_asks_at_the_terminal() {
-    let (cluster, _server) = NewCluster::running();
-    cluster.succeeds("kes key create a; kes key rm a");
-
-    let pipeline = "setsid --wait --ctty sh -c 'echo a | xargs kes key purge'";
-    let mut terminal = Terminal::spawn(&mut cluster.shell(pipeline));
-    terminal.type_in("n\n");
-    let shown = finish(terminal);
-
-    assert!(shown.contains("for good?"), "{shown}");
-    cluster.succeeds("kes key restore a");
 }
 
 #[test]

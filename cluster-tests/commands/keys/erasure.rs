@@ -130,17 +130,17 @@ fn purged_keys_and_versions_are_erased_and_removed_keys_are_kept() {
     let scanner = Scanner::new(&cluster);
     cluster.succeeds("kes key create gone k; kes key rotate k; kes key rotate k");
 
-    scanner.assert_erased("gone", "kes key rm gone; kes key purge gone");
+    scanner.assert_erased("gone", "kes key rm gone; kes key purge --yes gone");
     scanner.assert_erased(
         "k.00000002",
-        "for step in disable rm purge; do kes key version $step k 2; done",
+        "for step in disable rm purge; do kes key version $step --yes k 2; done",
     );
     cluster.succeeds("kes key rm k; kes cluster erase | grep 'versions of k can'; kes key restore k; kes key dek k");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purged_and_expired_secrets_are_erased() {
-    for (hour_ms, command) in [("3600000", "kes kv purge"), ("60", ":")] {
+    for (hour_ms, command) in [("3600000", "kes kv purge --yes"), ("60", ":")] {
         let cluster = NewCluster::init(1);
         cluster.run.set_variable("KES_TEST_HOUR_MS", hour_ms);
         cluster.succeeds(&format!(r#"printf '{KV_API}' >>"$1/node1/config.yml""#));

@@ -4,3 +4,4 @@ mod encrypted_files;
 mod erasure;
 mod many_keys;
 mod migrate_command;
+mod questions;

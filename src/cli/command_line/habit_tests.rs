@@ -8,8 +8,12 @@ use super::Cli;
 const WITHOUT_RESULT: [&str; 3] = ["kes file encrypt", "kes file decrypt", "kes kubernetes-kms"];
 
 /// Commands that call `prompt_yes_no`.
-const WITH_QUESTION: [&str; 10] = [
+const WITH_QUESTION: [&str; 14] = [
     "kes kv purge",
+    "kes diagnose",
+    "kes cluster diagnose",
+    "kes key create",
+    "kes key import",
     "kes key rm",
     "kes key purge",
     "kes key version disable",

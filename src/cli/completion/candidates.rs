@@ -299,7 +299,14 @@ mod tests {
             ("kes cluster join --l", &["--learner"]),
             (
                 "kes key create -",
-                &["--if-missing", "--type", "--json", "--server", "--insecure"],
+                &[
+                    "--if-missing",
+                    "--type",
+                    "--yes",
+                    "--json",
+                    "--server",
+                    "--insecure",
+                ],
             ),
             ("kes status --check ", &["live", "ready"]),
             ("kes access grant app --preset b", &["backup"]),

@@ -159,7 +159,7 @@ pub(crate) enum KeyCommand {
     Enable(NamesArgs),
     /// Protect a key against deletion, or change its description or tags
     #[command(
-        override_usage = "kes key edit [options] <name>",
+        override_usage = "kes key edit [options] <name>...",
         after_help = "Examples:\n    $ kes key edit --deletion-allowed false --tag team=billing \
                       my-key"
     )]
@@ -236,6 +236,8 @@ pub(crate) struct KeyCreateArgs {
     #[arg(long = "type", value_name = "TYPE", value_parser = parse_key_type)]
     pub(crate) signing_type: Option<SigningKeyType>,
     #[command(flatten)]
+    pub(crate) question: YesFlag,
+    #[command(flatten)]
     pub(crate) keys: NamesArgs,
 }
 
@@ -307,7 +309,7 @@ pub(crate) struct KeyRotateArgs {
 /// Arguments of `kes key edit`.
 #[derive(Args)]
 pub(crate) struct KeyEditArgs {
-    /// With false, reject all requests to delete the key; with true, allow them again
+    /// With false, reject all requests to delete the key or a version; with true, allow them again
     #[arg(long, value_name = "BOOL")]
     pub(crate) deletion_allowed: Option<bool>,
     /// Replace the description
@@ -397,10 +399,10 @@ pub(crate) struct KeyVersionPurgeArgs {
     pub(crate) keys: NamesArgs,
 }
 
-/// The `--yes` flag of the commands that may ask before they remove or disable something.
+/// The `--yes` flag of the commands that may ask for a confirmation.
 #[derive(Args)]
 pub(crate) struct YesFlag {
-    /// Do not ask for confirmation; a script needs this for a key that an object store may need
+    /// Do not ask for confirmation; without a terminal, a question needs this flag
     #[arg(short, long, visible_alias = "force", visible_short_alias = 'f')]
     pub(crate) yes: bool,
 }
@@ -464,6 +466,8 @@ pub(crate) struct KeyImportArgs {
     /// Accept a name with dots, such as my.key, which MinIO KES cannot use
     #[arg(long)]
     pub(crate) allow_dots: bool,
+    #[command(flatten)]
+    pub(crate) question: YesFlag,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

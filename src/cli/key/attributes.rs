@@ -10,12 +10,11 @@ use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::report_change;
+use crate::terminal::progress::each_with_progress;
 
 /// Runs `kes key edit`.
 pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
-    let mut arguments = Arguments::new("kes key edit", &args.keys.rest);
-    let name = arguments.required("key name")?;
-    arguments.finish()?;
+    Arguments::new("kes key edit", &args.keys.rest).required("key name")?;
 
     let edit = KeyEditRequest {
         description: args.description.clone(),
@@ -28,11 +27,14 @@ pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
     }
 
     let client = connect::connect(&args.keys.connection)?.client;
-    let context = format!("failed to edit key {}: ", quote(name));
-    client.edit_key(name, &edit).await.or_failure(&context)?;
+    each_with_progress("Editing", &args.keys.rest, async |name| {
+        let context = format!("failed to edit key {}: ", quote(name));
+        client.edit_key(name, &edit).await.or_failure(&context)?;
 
-    let line = format!("Changed key {}", quote(name));
-    report_change(args.keys.json, &line, &json!({ "name": name }))
+        let line = format!("Changed key {}", quote(name));
+        report_change(args.keys.json, &line, &json!({ "name": name }))
+    })
+    .await
 }
 
 /// Formats the attributes of a key, each on a line that begins with a line break.

@@ -4,23 +4,31 @@ use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_crypto::signing::SigningKeyType;
-use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
+use keswick_wire::error::KEY_EXISTS;
+use keswick_wire::routes;
 use serde_json::json;
 
 use super::args::KeyCreateArgs;
-use super::remove::removal_text;
+use super::remove::{OwnRights, removal_text, removed_keys};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{print_labeled_error, report_change};
+use crate::terminal::output::report_change;
 use crate::terminal::progress::each_with_progress;
+use crate::terminal::question::{confirm, confirm_if_typed};
+use crate::unchecked::print_notice;
 
 pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
     Arguments::new("kes key create", &args.keys.rest).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
+    let context = |name: &str| format!("failed to create key {}: ", quote(name));
+    let rights = OwnRights::query(&client, &context(&args.keys.rest[0])).await?;
 
     each_with_progress("Creating", &args.keys.rest, async |name| {
-        let is_created = create(&client, name, args).await?;
+        if !args.question.yes {
+            confirm_name(&client, &rights, name, args.if_missing).await?;
+        }
+        let is_created = create(&client, name, args, &context(name)).await?;
 
         let line = if is_created {
             format!("Created key {}", quote(name))
@@ -43,65 +51,64 @@ pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
 }
 
 /// Creates the key `name`. Returns `false` if it exists already, and `--if-missing` allows that.
-async fn create(client: &Client, name: &str, args: &KeyCreateArgs) -> Result<bool, Failure> {
-    let context = format!("failed to create key {}: ", quote(name));
-    let removal_check = if args.if_missing {
-        Some(check_not_removed(client, name, &context).await?)
-    } else {
-        None
-    };
-
+async fn create(
+    client: &Client,
+    name: &str,
+    args: &KeyCreateArgs,
+    context: &str,
+) -> Result<bool, Failure> {
     let result = match args.signing_type {
         Some(key_type) => client.create_signing_key(name, key_type.as_str()).await,
         None => client.create_key(name).await,
     };
     match result {
         Err(error) if args.if_missing && error.is_api(400, KEY_EXISTS) => {
-            check_type(client, name, args.signing_type, &context).await?;
+            check_type(client, name, args.signing_type, context).await?;
             return Ok(false);
         }
-        result => result.or_failure(&context)?,
+        result => result.or_failure(context)?,
     }
 
-    if removal_check == Some(RemovalCheck::Denied) {
-        let warning = format!(
-            "created key {}, but this identity may not check whether a key of this name was \
-             removed; the admin sees that with 'kes key ls --deleted'",
-            quote(name)
-        );
-        print_labeled_error("WARNING:", &warning);
-    }
     Ok(true)
 }
 
-/// Result of [`check_not_removed`] that allows creating the key.
-#[derive(PartialEq)]
-enum RemovalCheck {
-    Passed,
-    /// The client lacks the rights for the check.
-    Denied,
-}
-
-/// Fails if a new key would take the name of a removed key that can still be restored. Otherwise, a
-/// script with `--if-missing` would silently replace a key that was removed by accident.
-async fn check_not_removed(
+/// Confirms that a new key takes `name`, if a removed key that can still be restored has it. Only
+/// with `if_missing` does a script need `--yes`, because MinIO KES lacks that flag.
+pub(super) async fn confirm_name(
     client: &Client,
+    rights: &OwnRights,
     name: &str,
-    context: &str,
-) -> Result<RemovalCheck, Failure> {
-    let removal = match client.describe_key_with_versions(name).await {
-        Err(error) if error.is_api(404, KEY_NOT_FOUND) => removal_text(client, name).await,
-        // If the key exists, no new key will be created, so earlier removals don't matter.
-        result => result.map(|_| None),
+    if_missing: bool,
+) -> Result<(), Failure> {
+    // The server itself refuses the name to an identity that may not delete it.
+    if rights.require(routes::KEY_DELETE, name).is_err() {
+        return Ok(());
+    }
+
+    let action = format!("create key {}", quote(name));
+    let reason = match removed_keys(client, rights, name).await {
+        Ok(page) => match page.and_then(|page| removal_text(&page, name)) {
+            Some(removal) => format!("another key of this name {removal}"),
+            None => return Ok(()),
+        },
+        Err(unchecked) if unchecked.is_unfinished() => {
+            format!("it is unknown whether a key of this name was removed ({unchecked})")
+        }
+        Err(unchecked) => {
+            if if_missing {
+                print_notice(unchecked.notice("whether a key of this name was removed"));
+            }
+            return Ok(());
+        }
     };
 
-    match removal {
-        Ok(None) => Ok(RemovalCheck::Passed),
-        Ok(Some(removal)) => Err(Failure::Refused(format!(
-            "{context}for another key of this name, leave out '--if-missing'\n{removal}"
-        ))),
-        Err(error) if error.status() == Some(403) => Ok(RemovalCheck::Denied),
-        Err(error) => Err(error).or_failure(context),
+    // If the key exists, no new key will be created, so earlier removals don't matter.
+    if client.describe_key_with_versions(name).await.is_ok() {
+        Ok(())
+    } else if if_missing {
+        confirm(&action, &reason, /* has_yes */ false).await
+    } else {
+        confirm_if_typed(&action, &reason, /* has_yes */ false).await
     }
 }
 

@@ -8,6 +8,8 @@ use keswick_base::text::quoting::quote;
 use keswick_base::text::{base64, decoding, user_input};
 
 use super::args::KeyImportArgs;
+use super::create::confirm_name;
+use super::remove::OwnRights;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
@@ -61,10 +63,15 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     }
 
     let client = connect::connect(&args.connection)?.client;
+    let context = format!("failed to import {}: ", quote(name));
+    if !args.question.yes {
+        let rights = OwnRights::query(&client, &context).await?;
+        confirm_name(&client, &rights, name, /* if_missing */ false).await?;
+    }
     client
         .import_key(name, key.expose(), "AES256", args.allow_dots)
         .await
-        .or_failure(&format!("failed to import {}: ", quote(name)))?;
+        .or_failure(&context)?;
 
     if args.json {
         Output::detect().print_fields(&[("name", name)])?;

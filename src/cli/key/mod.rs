@@ -76,10 +76,11 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     if key
         .as_ref()
         .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
-        && let Ok(Some(removal)) = remove::removal_text(&client, name).await
+        && let Ok(page) = client.deleted_keys_page(name).await
+        && let Some(removal) = remove::removal_text(&page, name)
     {
         return Err(Failure::Refused(format!(
-            "{context}{KEY_NOT_FOUND}\n{removal}"
+            "{context}{KEY_NOT_FOUND}\nIt {removal}"
         )));
     }
     let key = key.or_failure(context)?;

@@ -1,51 +1,121 @@
 //! `kes key rm`: removes keys, and prints how to restore them.
-//!
-//! The removal of an object store's
-//! [default key](keswick_deployment::access::default_keys::DefaultKeys) needs a confirmation.
+
+use std::io::{self, IsTerminal as _};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::quoting::quote;
-use keswick_client::{Client, ClientError};
+use keswick_client::Client;
 use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_deployment::concurrent_reads::keys::KeyLocation;
+use keswick_deployment::rights::Rights;
 use keswick_deployment::unchecked::Unchecked;
-use keswick_wire::key::{DeletedKeyDescription, KeyDescription};
+use keswick_wire::key::{DeletedKeyDescription, DeletedKeyList};
+use keswick_wire::routes;
 
 use super::args::KeyRemoveArgs;
 use super::status::last_use_text;
 use crate::args::positional::Arguments;
 use crate::connect;
-use crate::default_keys::guard;
 use crate::failure::{Failure, OrFailure};
+use crate::purge::IS_FINAL;
 use crate::terminal::output::{Output, is_interactive_session, print_labeled_error, print_stderr};
 use crate::terminal::progress::each_with_progress;
-use crate::terminal::question::prompt_yes_no;
+use crate::terminal::question::{confirm, confirm_if_typed};
 use crate::terminal::time;
 use crate::terminal::time::format_hours;
-use crate::unchecked::OrReport as _;
+use crate::unchecked::print_notice;
 
-/// Number of days for which a key counts as recently used. Removing such a key interactively
-/// requires confirmation.
+/// Number of days for which a key counts as recently used.
 const RECENT_DAYS: i64 = 7;
+
+/// Why a change of an object store's default key needs a confirmation.
+pub(super) const STORE_MAY_NEED: &str = "an object store may need it";
+
+/// What becomes of a key or a version that is removed.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Retention {
+    Kept,
+    /// The cluster has `keep_deleted: 0s`.
+    TurnedOff,
+    /// The keystore or the server keeps no removed keys.
+    Unsupported,
+    Unknown,
+}
+
+impl Retention {
+    pub(super) async fn of(client: &Client, rights: &OwnRights, name: &str) -> Self {
+        match removed_keys(client, rights, name).await {
+            Ok(Some(page)) if page.keep_hours == Some(0) => Self::TurnedOff,
+            Ok(Some(_)) => Self::Kept,
+            Ok(None) => Self::Unsupported,
+            Err(_) => Self::Unknown,
+        }
+    }
+
+    /// Says that a removal may be final, or returns `None` if it can be undone.
+    pub(super) fn reason(self) -> Option<&'static str> {
+        match self {
+            Self::Kept => None,
+            Self::TurnedOff | Self::Unsupported => Some(IS_FINAL),
+            Self::Unknown => Some("it may not be restorable afterwards"),
+        }
+    }
+}
+
+/// The user's rights, or `None` if the server doesn't report them. The checks before a change skip
+/// what the user may not request, because the server would report that as a problem.
+pub(super) struct OwnRights(Option<Rights>);
+
+impl OwnRights {
+    /// Queries the rights. `context` starts the error message for an unavailable server.
+    pub(super) async fn query(client: &Client, context: &str) -> Result<Self, Failure> {
+        match Rights::of(client).await {
+            Err(error) if error.is_refusal() => Ok(Self(None)),
+            rights => Ok(Self(Some(rights.or_failure(context)?))),
+        }
+    }
+
+    /// Fails if the user is known to lack the right to `route` for the key `name`.
+    pub(super) fn require(&self, route: &str, name: &str) -> Result<(), Unchecked> {
+        self.0
+            .as_ref()
+            .map_or(Ok(()), |rights| rights.require(route, name))
+    }
+}
+
+/// Returns the page with the removed keys `name`, or `None` if the server keeps no removed keys.
+pub(super) async fn removed_keys(
+    client: &Client,
+    rights: &OwnRights,
+    name: &str,
+) -> Result<Option<DeletedKeyList>, Unchecked> {
+    rights.require(routes::KEY_DELETED, name)?;
+    match client.deleted_keys_page(name).await {
+        Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(None),
+        page => Ok(Some(page?)),
+    }
+}
+
+pub(super) fn may_have_objects(store: &str) -> String {
+    format!("the object store {} may have objects of it", quote(store))
+}
 
 pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rm", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
 
-    // For compatibility, scripts get neither a hint nor, for an ordinary key, a prompt.
+    // For compatibility, scripts get no hint.
     let is_interactive = is_interactive_session();
+    let context = |name: &str| format!("failed to remove key {}: ", quote(name));
+    let rights = OwnRights::query(&client, &context(&names[0])).await?;
     let default_keys = DefaultKeys::find(&client, names).await;
 
     each_with_progress("Removing", names, async |name| {
-        let context = format!("failed to remove key {}: ", quote(name));
-        let may_be_default_key = guard(&default_keys, name, args.question.yes, &context)?;
-        if (is_interactive || may_be_default_key)
-            && !args.question.yes
-            && !confirm_removal(&client, name, may_be_default_key).await?
-        {
-            print_stderr(&format!("Kept key {}\n", quote(name)));
-            return Ok(());
+        let may_be_default_key = default_keys.warn_if_store_may_need(name, print_notice);
+        if !args.question.yes {
+            let store = default_keys.store_that_decrypts_with(name);
+            confirm_removal(&client, &rights, name, may_be_default_key, store).await?;
         }
 
         // List the keys of this name that were removed before, so that the hint below can
@@ -55,7 +125,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
         } else {
             None
         };
-        let warning = client.delete_key(name).await.or_failure(&context)?;
+        let warning = client.delete_key(name).await.or_failure(&context(name))?;
         if !warning.is_empty() {
             print_labeled_error("WARNING:", &warning);
         }
@@ -69,73 +139,77 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     .await
 }
 
-/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently or
-/// may be the default key of an object store, if the removal may be final, or if a check failed
-/// that may succeed when repeated.
+/// Confirms the removal of the key `name`, unless it is unused and can be restored. `store` is an
+/// object store that may decrypt with the key.
 async fn confirm_removal(
     client: &Client,
+    rights: &OwnRights,
     name: &str,
     may_be_default_key: bool,
-) -> Result<bool, Failure> {
-    let description = match client.describe_key_with_versions(name).await {
-        // The server will reject the removal, so a question would be pointless.
-        Ok(key) if key.deletion_protected => return Ok(true),
-        // An external keystore also reports a key as missing if it can still undelete it. The
-        // removal would destroy that key.
-        Err(error)
-            if error.status() == Some(404)
-                && KeyLocation::of(client).await != KeyLocation::Local =>
-        {
-            let question = format!(
-                "Key {} does not exist, but the keystore may still be able to undelete it. \
-                 Remove it for good?",
-                quote(name)
-            );
-            return prompt_yes_no(&question).await;
+    store: Option<&str>,
+) -> Result<(), Failure> {
+    let action = format!("remove key {}", quote(name));
+    let describe = async {
+        rights.require(routes::KEY_DESCRIBE, name)?;
+        match client.describe_key_with_versions(name).await {
+            Err(error) if matches!(error.status(), Some(400 | 404)) => Ok(None),
+            key => Ok::<_, Unchecked>(Some(key?)),
         }
-        // The removal will report the same error.
-        Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(true),
-        description => description.map_err(Unchecked::from),
     };
-    // This is true after a failure or a timeout, but not if this identity or server can never
-    // describe the key.
-    let has_check_failed = description.as_ref().is_err_and(Unchecked::is_unfinished);
+    let (description, retention) = tokio::join!(describe, Retention::of(client, rights, name));
 
-    let usage = description
-        .or_report("when the key was last used")
-        .and_then(usage_reason);
-    let finality = finality_reason(client, name).await;
-    let reasons = [usage.as_deref(), finality]
+    let last_use = match description {
+        // The server will reject the removal, so a question would be pointless.
+        Ok(Some(key)) if key.deletion_protected => return Ok(()),
+        Ok(Some(key)) => Ok(key.last_use),
+        // An external keystore also reports a key as missing if it can still undelete it.
+        Ok(None) if KeyLocation::of(client).await != KeyLocation::Local => {
+            let reason = "it does not exist, and the keystore may no longer be able to undelete it";
+            return confirm_if_typed(&action, reason, /* has_yes */ false).await;
+        }
+        // The removal will report that the key is missing.
+        Ok(None) => return Ok(()),
+        Err(unchecked) => Err(unchecked),
+    };
+
+    // A keystore that keeps no removed keys records no uses either.
+    let may_be_used = !matches!(last_use, Ok(None)) || retention == Retention::Unsupported;
+    let store = store.filter(|_| may_be_used);
+    let usage = match last_use {
+        Ok(last) => last
+            .filter(|last| is_recent(&last.at))
+            .map(|last| format!("it was last used {}", last_use_text(Some(&last)))),
+        Err(unchecked) if unchecked.is_unfinished() => {
+            Some(format!("its last use is unknown ({unchecked})"))
+        }
+        Err(_) => None,
+    };
+    let reasons = [
+        may_be_default_key.then(|| STORE_MAY_NEED.to_owned()),
+        store.filter(|_| !may_be_default_key).map(may_have_objects),
+        usage,
+        retention.reason().map(str::to_owned),
+    ];
+    let reason = reasons
         .into_iter()
         .flatten()
-        .collect::<Vec<_>>();
+        .collect::<Vec<_>>()
+        .join(", and ");
 
-    let question = if !reasons.is_empty() {
-        format!("Key {} {}. Remove it?", quote(name), reasons.join(", and "))
-    } else if may_be_default_key || has_check_failed {
-        format!("Remove key {}?", quote(name))
+    // These cases exist only with Keswick, so no script for MinIO KES meets them.
+    if may_be_default_key || store.is_some() || (may_be_used && retention == Retention::TurnedOff) {
+        confirm(&action, &reason, /* has_yes */ false).await
+    } else if reason.is_empty() {
+        Ok(())
+    } else if reason == IS_FINAL
+        && retention == Retention::Unsupported
+        && !io::stderr().is_terminal()
+        && KeyLocation::of(client).await == KeyLocation::Local
+    {
+        // Like MinIO KES, print nothing when a script removes a key file.
+        Ok(())
     } else {
-        return Ok(true);
-    };
-    prompt_yes_no(&question).await
-}
-
-/// Describes the last use of `key`, or returns `None` if it was not used recently.
-fn usage_reason(key: KeyDescription) -> Option<String> {
-    let last_use = key.last_use.filter(|last| is_recent(&last.at))?;
-    Some(format!("was last used {}", last_use_text(Some(&last_use))))
-}
-
-/// Says that the removal of the key `name` may be final, or returns `None` if it can be undone.
-async fn finality_reason(client: &Client, name: &str) -> Option<&'static str> {
-    match client.deleted_keys_page(name).await {
-        // `keep_hours` is the time for which the server keeps removed keys.
-        Ok(page) => (page.keep_hours == Some(0)).then_some("cannot be restored afterwards"),
-        // The keystore or this server version doesn't keep removed keys.
-        Err(error) if matches!(error.status(), Some(404 | 501)) => {
-            Some("cannot be restored afterwards")
-        }
-        Err(_) => Some("may not be restorable afterwards"),
+        confirm_if_typed(&action, &reason, /* has_yes */ false).await
     }
 }
 
@@ -155,31 +229,18 @@ async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescr
     }
 }
 
-/// Describes when the key `name` was removed and how to restore it. Returns `None` if it is not
-/// restorable.
-pub(crate) async fn removal_text(
-    client: &Client,
-    name: &str,
-) -> Result<Option<String>, ClientError> {
-    let page = match client.deleted_keys_page(name).await {
-        // The keystore or this server version doesn't keep removed keys.
-        Err(error) if matches!(error.status(), Some(404 | 501)) => return Ok(None),
-        page => page?,
-    };
-
+/// Describes when the key `name` was removed and how to restore it. Returns `None` if `page` has no
+/// such key that can be restored.
+pub(super) fn removal_text(page: &DeletedKeyList, name: &str) -> Option<String> {
     let mut removed_keys = page.keys.iter().filter(|key| key.name == name);
-    let Some((removal_time, hours)) =
-        removed_keys.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))
-    else {
-        return Ok(None);
-    };
+    let (removal_time, hours) =
+        removed_keys.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))?;
 
     let removal_time = time::format_in_server_zone(removal_time);
     let time_left = format_hours(hours);
-    Ok(Some(format!(
-        "It was removed at {removal_time}, and can be restored for {time_left}: \
-         kes key restore {name}"
-    )))
+    Some(format!(
+        "was removed at {removal_time}, and can be restored for {time_left}: kes key restore {name}"
+    ))
 }
 
 /// Prints whether and how a just-removed key can be restored. `before` lists previously

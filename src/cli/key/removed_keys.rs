@@ -16,15 +16,16 @@ use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
 use serde_json::json;
 
 use super::args::{KeyPurgeArgs, KeyRestoreArgs};
+use super::remove::may_have_objects;
 use super::signing::is_signing_key;
 use crate::args::ListArgs;
 use crate::args::positional::Arguments;
-use crate::default_keys::guard_purge;
 use crate::failure::{Failure, OrFailure};
-use crate::purge::{confirm_purge, report_purge};
+use crate::purge::{IS_FINAL, report_purge};
 use crate::terminal::output::{Output, print_note, print_stderr, report_change};
+use crate::terminal::question::confirm;
 use crate::terminal::time::{self, format_hours};
-use crate::unchecked::OrReport as _;
+use crate::unchecked::{OrReport as _, print_notice};
 use crate::{connect, listing};
 
 /// Minimum number of digits to show when abbreviating a removed key's ID.
@@ -143,11 +144,13 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     }
     let id = id?;
 
-    let default_keys = DefaultKeys::find(&client, &[name]).await;
-    guard_purge(&default_keys, name, args.question.yes, &context)?;
-    if !args.question.yes && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
-        return Ok(());
-    }
+    confirm_purge(
+        &client,
+        name,
+        &format!("key {}", quote(name)),
+        args.question.yes,
+    )
+    .await?;
 
     let request = RestoreOrPurgeRequest {
         id: Some(id),
@@ -163,6 +166,23 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
         result,
         &response.or_failure(&context)?,
     )
+}
+
+/// Confirms the purge of `subject`, which is the key `name` or one of its versions.
+pub(super) async fn confirm_purge(
+    client: &Client,
+    name: &str,
+    subject: &str,
+    has_yes: bool,
+) -> Result<(), Failure> {
+    let default_keys = DefaultKeys::find(client, &[name]).await;
+    default_keys.warn_if_store_may_need(name, print_notice);
+
+    let reason = match default_keys.store_that_decrypts_with(name) {
+        Some(store) => &format!("{}, and {IS_FINAL}", may_have_objects(store)),
+        None => IS_FINAL,
+    };
+    confirm(&format!("purge {subject}"), reason, has_yes).await
 }
 
 /// Makes the nodes erase deleted keys from their disks now, in case the key `name` is among them.

@@ -20,17 +20,15 @@ use serde_json::json;
 
 use super::args::KeyVersionCommand;
 use super::args::{KeyVersionChangeArgs, KeyVersionPurgeArgs, KeyVersionRestoreArgs};
-use super::removed_keys::{RESTART_ADVICE, resolve_deleted_key_id};
+use super::remove::{OwnRights, Retention, STORE_MAY_NEED};
+use super::removed_keys::{RESTART_ADVICE, confirm_purge, resolve_deleted_key_id};
 use super::signing::is_signing_key;
 use crate::args::NamesArgs;
 use crate::args::positional::Arguments;
-use crate::default_keys::{guard, guard_purge};
 use crate::failure::{Failure, OrFailure};
-use crate::purge::{confirm_or_keep, confirm_purge, report_purge};
-use crate::terminal::output::{
-    is_interactive_session, print_labeled_error, print_note, report_change,
-};
-use crate::terminal::question::require_confirmation;
+use crate::purge::report_purge;
+use crate::terminal::output::{print_labeled_error, print_note, report_change};
+use crate::terminal::question::confirm;
 use crate::unchecked::OrReport as _;
 use crate::unchecked::print_notice;
 use crate::{connect, unconfirmed};
@@ -51,12 +49,13 @@ async fn disable_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
     let (name, number, subject) = (version.name, version.number, &version.subject);
     let client = connect::connect(&args.keys.connection)?.client;
 
-    let may_be_default_key = version
-        .guard_default_key(&client, args.question.yes)
+    if version.may_be_default_key(&client).await {
+        confirm(
+            &format!("disable {subject}"),
+            STORE_MAY_NEED,
+            args.question.yes,
+        )
         .await?;
-    let must_ask = may_be_default_key && !args.question.yes;
-    if must_ask && !confirm_or_keep(&format!("Disable {subject}?"), subject).await? {
-        return Ok(());
     }
 
     let result = client.disable_key(name, Some(number)).await;
@@ -86,19 +85,17 @@ async fn remove_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
     let (name, subject) = (version.name, &version.subject);
     let client = connect::connect(&args.keys.connection)?.client;
 
-    let may_be_default_key = version
-        .guard_default_key(&client, args.question.yes)
-        .await?;
-    // The default key of a store whose access is revoked can be recognized only by its protection.
-    let is_protected = is_protected(&client, name).await;
-    if is_protected {
-        require_confirmation("the key is protected", args.question.yes, &version.context)?;
-    }
-    if !args.question.yes
-        && !confirm_version_removal(&client, name, subject, may_be_default_key || is_protected)
-            .await?
-    {
-        return Ok(());
+    let reason = if version.may_be_default_key(&client).await {
+        Some(STORE_MAY_NEED)
+    } else {
+        // Without removed keys, the server has no versions either. The removal will report that.
+        let rights = OwnRights::query(&client, &version.context).await?;
+        Some(Retention::of(&client, &rights, name).await)
+            .filter(|retention| *retention != Retention::Unsupported)
+            .and_then(Retention::reason)
+    };
+    if let Some(reason) = reason {
+        confirm(&format!("remove {subject}"), reason, args.question.yes).await?;
     }
 
     let result = client.remove_version(name, version.number).await;
@@ -122,12 +119,8 @@ async fn purge_version(args: &KeyVersionPurgeArgs) -> Result<(), Failure> {
     let mut request = version.request(&client, args.id.as_deref()).await?;
     request.skip_member_check = args.members.skip_member_check;
 
-    let default_keys = DefaultKeys::find(&client, &[name]).await;
-    guard_purge(&default_keys, name, args.question.yes, &version.context)?;
     warn_of_recent_requests(&client, name, number).await;
-    if !args.question.yes && !confirm_purge(subject).await? {
-        return Ok(());
-    }
+    confirm_purge(&client, name, subject, args.question.yes).await?;
 
     let pending_nodes = client
         .purge_key(name, &request)
@@ -173,10 +166,10 @@ impl<'a> SelectedVersion<'a> {
         })
     }
 
-    /// Applies [`guard`] to the key of this version.
-    async fn guard_default_key(&self, client: &Client, has_yes: bool) -> Result<bool, Failure> {
+    /// Returns whether an object store may need the key of this version, and warns if so.
+    async fn may_be_default_key(&self, client: &Client) -> bool {
         let default_keys = DefaultKeys::find(client, &[self.name]).await;
-        guard(&default_keys, self.name, has_yes, &self.context)
+        default_keys.warn_if_store_may_need(self.name, print_notice)
     }
 
     /// Builds the request to restore or purge this version. With `id_prefix`, the version belongs
@@ -227,43 +220,6 @@ impl<'a> SelectedVersion<'a> {
             line,
             &json!({ "name": self.name, "version": self.number, "state": state }),
         )
-    }
-}
-
-/// Returns whether the key `name` is known to be protected against removal.
-async fn is_protected(client: &Client, name: &str) -> bool {
-    let rights = Rights::of(client).await.unwrap_or_default();
-    rights.require(routes::KEY_DESCRIBE, name).is_ok()
-        && client
-            .describe_key_with_versions(name)
-            .await
-            .is_ok_and(|key| key.deletion_protected)
-}
-
-/// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may
-/// be final, or if the key may be the default key of an object store.
-async fn confirm_version_removal(
-    client: &Client,
-    name: &str,
-    subject: &str,
-    may_be_default_key: bool,
-) -> Result<bool, Failure> {
-    if !is_interactive_session() && !may_be_default_key {
-        return Ok(true);
-    }
-
-    match client.deleted_keys_page(name).await {
-        Ok(page) if page.keep_hours == Some(0) => confirm_purge(subject).await,
-        Ok(_) if may_be_default_key => {
-            confirm_or_keep(&format!("Remove {subject}?"), subject).await
-        }
-        Ok(_) => Ok(true),
-        // The name is invalid, or the server has no key versions. The removal will report that.
-        Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(true),
-        Err(_) => {
-            let question = format!("Remove {subject}? It may not be restorable afterwards.");
-            confirm_or_keep(&question, subject).await
-        }
     }
 }
 

@@ -17,8 +17,9 @@ use self::args::{KvCommand, KvListArgs, KvPurgeArgs, KvTargetArgs};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure as _};
-use crate::purge::{confirm_purge, report_purge};
+use crate::purge::{IS_FINAL, report_purge};
 use crate::terminal::output::{Output, print_labeled_error, print_note, report_change};
+use crate::terminal::question::confirm;
 use crate::terminal::time::format_hours;
 use crate::terminal::time::format_in_server_zone;
 
@@ -141,9 +142,8 @@ async fn restore(args: &KvTargetArgs) -> Result<(), Failure> {
 
 async fn purge(args: &KvPurgeArgs) -> Result<(), Failure> {
     let target = Target::find("purge", &args.target).await?;
-    if !args.question.yes && !confirm_purge(&target.description).await? {
-        return Ok(());
-    }
+    let action = format!("purge {}", target.description);
+    confirm(&action, IS_FINAL, args.question.yes).await?;
 
     let pending = target
         .client

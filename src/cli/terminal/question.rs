@@ -1,37 +1,49 @@
-//! Asks the user for a confirmation.
+//! Keeps the rule that what a command asks at a terminal needs `--yes` without one.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 
 use keswick_base::os::system;
 use tokio::sync::oneshot;
 
-use super::output::{is_interactive_session, print_stderr};
+use super::output::{is_interactive_session, print_labeled_error, print_stderr};
 use super::progress_line::record_answer;
 use crate::failure::Failure;
 
-/// Returns whether [`prompt_yes_no`] can reach a user: in an interactive session, or in a pipeline
-/// that runs in the foreground of a terminal.
-pub(crate) fn can_ask() -> bool {
-    is_interactive_session() || system::foreground_terminal().is_some()
-}
-
-/// Fails with the `reason` for a confirmation, unless `--yes` or a user can give it. `context` is
-/// the start of the error message.
-pub(crate) fn require_confirmation(
-    reason: &str,
-    has_yes: bool,
-    context: &str,
-) -> Result<(), Failure> {
-    if has_yes || can_ask() {
+/// Succeeds if `has_yes` is set, or the user at a terminal agrees to `action`, such as
+/// `remove key "k"`. `reason` is a clause that says why that needs a confirmation.
+pub(crate) async fn confirm(action: &str, reason: &str, has_yes: bool) -> Result<(), Failure> {
+    if has_yes {
         return Ok(());
     }
-    Err(Failure::Refused(format!(
-        "{context}{reason}; if you are sure, add '--yes'"
-    )))
+
+    // A pipeline in the foreground of a terminal can reach the user too.
+    if !is_interactive_session() && system::foreground_terminal().is_none() {
+        return Err(Failure::Refused(format!(
+            "refusing to {action}: {reason}; if you are sure, add '--yes'"
+        )));
+    }
+    if !prompt_yes_no(&format!("About to {action}, but {reason}. Continue?")).await? {
+        return Err(Failure::Refused(format!("did not {action}")));
+    }
+    Ok(())
+}
+
+/// Like [`confirm`], for what a script for MinIO KES can meet. Such a script has no `--yes`, so it
+/// gets only a warning.
+pub(crate) async fn confirm_if_typed(
+    action: &str,
+    reason: &str,
+    has_yes: bool,
+) -> Result<(), Failure> {
+    if has_yes || is_interactive_session() {
+        return confirm(action, reason, has_yes).await;
+    }
+    print_labeled_error("WARNING:", &format!("about to {action}, but {reason}"));
+    Ok(())
 }
 
 /// Prints `question`, and returns whether the user answers with yes.
-pub(crate) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
+async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
     let prompt = format!("{question} [y/N] ");
     let to_failure = |error: io::Error| Failure::Refused(error.to_string());
     let mut terminal = system::foreground_terminal().filter(|_| !is_interactive_session());

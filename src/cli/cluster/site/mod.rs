@@ -25,8 +25,8 @@ use serde_json::json;
 
 use self::args::{PlanFlags, SiteCommand};
 use crate::failure::{Failure, OrFailure};
-use crate::terminal::output::{Output, is_interactive_session, print_stderr};
-use crate::terminal::question::prompt_yes_no;
+use crate::terminal::output::{Output, print_stderr};
+use crate::terminal::question::confirm;
 use crate::unchecked::OrReport as _;
 
 tokio::task_local! {
@@ -70,27 +70,17 @@ async fn perform(command: &SiteCommand) -> Result<(), Failure> {
 
 impl PlanFlags {
     /// Prints the `steps` of a plan. Returns `true` if they are to be carried out, and `false` for
-    /// a dry run. Without `--yes` or `--dry-run`, asks `question`, and fails if the user declines
-    /// or can't be asked.
-    async fn confirm(&self, steps: &[String], question: &str) -> Result<bool, Failure> {
+    /// a dry run. Fails unless `action`, which sums up the plan, is confirmed despite its `risk`.
+    async fn confirm(&self, steps: &[String], action: &str, risk: &str) -> Result<bool, Failure> {
         let steps = (1..)
             .zip(steps)
             .map(|(number, step)| format!("  {number}. {step}\n"));
         print_line(&format!("Plan:\n{}", steps.collect::<String>()))?;
 
-        // The two flags exclude each other, so `yes` is false in a dry run.
-        if self.dry_run || self.yes {
-            return Ok(self.yes);
+        if !self.dry_run {
+            confirm(action, risk, self.yes).await?;
         }
-
-        let refusal = if !is_interactive_session() {
-            "nothing was changed; add '--yes' to carry out the plan"
-        } else if prompt_yes_no(question).await? {
-            return Ok(true);
-        } else {
-            "nothing was changed"
-        };
-        Err(Failure::Refused(refusal.to_owned()))
+        Ok(!self.dry_run)
     }
 }
 

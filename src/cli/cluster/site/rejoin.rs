@@ -69,7 +69,11 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     let steps = plan(&node, membership);
     if !args
         .plan
-        .confirm(&steps, &format!("Add {name} again?"))
+        .confirm(
+            &steps,
+            &format!("add {name} again"),
+            "that changes the members of the cluster",
+        )
         .await?
     {
         return Ok(());

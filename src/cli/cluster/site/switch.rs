@@ -57,7 +57,11 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
         let plan = steps.iter().map(Step::to_string).collect::<Vec<_>>();
         if !args
             .plan
-            .confirm(&plan, &format!("Switch to site {site}?"))
+            .confirm(
+                &plan,
+                &format!("switch to site {site}"),
+                "that changes which members vote",
+            )
             .await?
         {
             return Ok(());

@@ -69,11 +69,11 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
         ));
     }
 
-    let question = "Are all nodes of the other site stopped, and will they stay stopped?";
+    let risk = "all nodes of the other site must be stopped, and stay stopped";
     // `confirm` fails if the user declines, and returns `false` only for a dry run. Continue in
     // that case too, because a dry run of the recovery still checks the other members.
     args.plan
-        .confirm(&plan(&node, &site_member_ids), question)
+        .confirm(&plan(&node, &site_member_ids), "take over", risk)
         .await?;
 
     let outcome = run_recovery(RecoveryMode::Takeover {
@@ -208,10 +208,10 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         .filter(|member| !member.reachable);
     uncompared_nodes.extend(silent_members.map(|member| member.name));
 
-    let (first_step, question) = match uncompared_nodes.join(", ") {
+    let (first_step, risk) = match uncompared_nodes.join(", ") {
         names if names.is_empty() => (
             "report unknown keys as absent".to_owned(),
-            "End the takeover?",
+            "that cannot be undone",
         ),
         names => {
             print_labeled_error(
@@ -223,8 +223,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
             );
             (
                 format!("report keys as absent that only the old data of {names} has"),
-                "Have you merged the latest snapshot of these nodes, and do you accept the loss of \
-                 newer keys?",
+                "keys of these nodes are lost, unless you have merged a snapshot that has them",
             )
         }
     };
@@ -234,7 +233,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
             .to_owned(),
     ];
 
-    if !args.plan.confirm(&steps, question).await? {
+    if !args.plan.confirm(&steps, "end the takeover", risk).await? {
         return Ok(());
     }
 
