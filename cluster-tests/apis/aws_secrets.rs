@@ -180,6 +180,9 @@ async fn the_admin_restores_a_record_that_is_lost_after_a_migration() {
 
     node.set_keystore("keystore:\n  fs:\n    path: {RUN}/keys\n", true);
     node.reload();
+    let refusal = node.kes_error("cluster migrate to-keystore");
+    let (_, command) = refusal.split_once("with: kes ").expect("a command");
+    node.kes_ok(command.trim());
     for step in ["to-keystore", "cut-over"] {
         let is_done = || {
             node.kes(&["cluster", "migrate", step, "-k"])

@@ -404,7 +404,7 @@ fn a_small_migration_stays_below_a_quota_that_would_block_the_clients() {
         );
     }
     // After one request too many, the migration could not end during this test.
-    let quota = json!({"path": "kv/", "rate": 100, "block_interval": "1h"});
+    let quota = json!({"path": "kv/", "rate": 50, "block_interval": "1h"});
     bao.put("sys/quotas/rate-limit/kv", &quota);
 
     let server = start_migrating_server(&documented_store(&bao, &role), &run);

@@ -219,19 +219,9 @@ impl<'a> Job<'a> {
             .ok_or("the folder has no snapshot of this cluster")?;
         let name = &newest.name;
 
-        let bytes = self
-            .folder
-            .join(name)
-            .metadata()
-            .map(|file| file.len())
-            .ok();
         let confirmations = listing.members.iter().filter_map(|member| {
             let confirmation = member.confirmation.as_ref()?;
-            let is_held = match member.digest_of(&confirmation.file) {
-                Some(content) => copies.content_of(newest) == Some(content),
-                // The member is not upgraded yet.
-                None => confirmation.file == *name && Some(confirmation.bytes) == bytes,
-            };
+            let is_held = copies.content_of(newest)? == member.digest_of(&confirmation.file)?;
             is_held.then_some(confirmation)
         });
         let confirmation = confirmations

@@ -12,13 +12,13 @@ use crate::failure::{ConnectError, Failure};
 use crate::hints::hint_for;
 use crate::terminal::output::{is_interactive_session, print_labeled_error, print_stderr};
 
-/// Exit code of a command whose effect is incomplete: it has left out some keys, or some members.
+/// Exit code of a command whose effect is incomplete: it has left out keys, members or a policy.
 const EXIT_INCOMPLETE: u8 = 3;
 
 /// Prints `failure` to standard error and returns the exit code of the process.
 pub(crate) fn report(failure: Failure) -> ExitCode {
     match failure {
-        Failure::LeftOut | Failure::Unconfirmed => {
+        Failure::LeftOut | Failure::Unconfirmed | Failure::StillServed => {
             print_labeled_error("Error:", &failure.to_string());
             return ExitCode::from(EXIT_INCOMPLETE);
         }

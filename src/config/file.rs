@@ -294,14 +294,15 @@ fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static st
     let literals = reader.literals(policy, key);
     let mut patterns = Vec::new();
     for (at, pattern) in literals {
-        if Pattern::from(pattern.as_str()).looks_like_glob() {
+        let rule = Pattern::from(pattern.as_str());
+        if rule.looks_like_glob() {
             let path = policy.path_of(key);
             let text = format!(
                 "'{path}': in '{pattern}' only a '*' at the end is a wildcard; all other \
                  characters are matched literally"
             );
             if key == "deny" {
-                reader.record_void_restriction(at, text);
+                reader.record_void_restriction(at, format!("{text}. {}", rule.deny_advice()));
             } else {
                 reader.warn(at, text);
             }

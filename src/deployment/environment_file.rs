@@ -109,8 +109,17 @@ impl VariableSet {
         match self {
             Self::Kes => [&aliases[..], &KEY_FILE, &CERT_FILE].concat(),
             Self::Minio => MINIO_CERTIFICATE_FILES.to_vec(),
-            // `bao` prefers these variables, and would send the API key to another server.
-            Self::Vault => vec!["BAO_ADDR", "BAO_CACERT", "BAO_TOKEN"],
+            // `bao` and `vault` prefer these variables, and would send the API key to another
+            // server, or ask for a namespace.
+            Self::Vault => vec![
+                "BAO_ADDR",
+                "BAO_CACERT",
+                "BAO_TOKEN",
+                "BAO_AGENT_ADDR",
+                "VAULT_AGENT_ADDR",
+                "BAO_NAMESPACE",
+                "VAULT_NAMESPACE",
+            ],
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Makes a single request attempt against one address. Follows at most one redirect, and limits the
 //! response time and size.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -29,6 +30,16 @@ use crate::retry;
 
 /// Initial buffer size for a response without a `Content-Length`.
 const CAPACITY: usize = 4096;
+
+tokio::task_local! {
+    static REQUESTS: Cell<u32>;
+}
+
+/// Runs `call`, and also returns how many requests it has sent to services.
+pub async fn count_requests<T>(call: impl Future<Output = T>) -> (T, u32) {
+    let counted = async { (call.await, REQUESTS.with(Cell::get)) };
+    REQUESTS.scope(Cell::new(0), counted).await
+}
 
 impl HttpClient {
     /// Sends `request` to `address` once.
@@ -90,6 +101,8 @@ impl HttpClient {
         let url = Url::parse(&format!("{base}{}", request.path))
             .map_err(|error| RemoteError::Unusable(error.to_string()))?;
 
+        // Ignore the error: most callers don't count their requests.
+        let _ = REQUESTS.try_with(|count| count.set(count.get() + 1));
         let mut response = self.send_to(&url, request, client).await?;
         if is_connection_expiry(&response) {
             let fresh_client = self.connections.client(Connection::Fresh);

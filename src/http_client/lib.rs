@@ -24,7 +24,7 @@ mod tests;
 pub mod tls;
 
 pub use addresses::origin;
-pub use attempt::is_connection_expiry;
+pub use attempt::{count_requests, is_connection_expiry};
 pub use circuit::{CircuitPhase, CircuitView};
 pub use client::{ClientSettings, HttpClient, Redirects};
 pub use error::{Cause, RemoteError};

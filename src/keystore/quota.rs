@@ -6,7 +6,7 @@ mod pace;
 use std::time::Duration;
 
 use keswick_base::tasks::backoff::{next_pause, with_jitter};
-use keswick_http_client::RemoteError;
+use keswick_http_client::{RemoteError, count_requests};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -71,7 +71,7 @@ struct State {
 }
 
 impl QuotaWaiter {
-    /// Limits the calls to 25 a second, a rate that then rises slowly until the first 429. Does
+    /// Limits the requests to 25 a second, a rate that then rises slowly until the first 429. Does
     /// nothing if the rate is limited already.
     pub fn start_slowly(&self) {
         self.state.lock().pace.start_slowly();
@@ -114,11 +114,12 @@ impl QuotaWaiter {
             let reserved_at = Instant::now();
             sleep_while(&may_repeat, start_at).await;
 
-            let error = match call().await {
+            let (result, requests) = count_requests(call()).await;
+            let error = match result {
                 Ok(result) => {
                     let mut state = self.state.lock();
                     state.succeeded_at = Some(Instant::now());
-                    state.pace.record_success();
+                    state.pace.record_success(requests.max(1));
                     return Ok(result);
                 }
                 Err(error) => error,

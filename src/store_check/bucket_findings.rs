@@ -63,6 +63,9 @@ fn missing_rule_failure(report: &StoreReport, bucket: &str) -> Outcome {
         None | Some(RuleAddition::Done) => {}
         Some(RuleAddition::MayBeReplicated) => {
             message += ". None was added, because the bucket may be replicated";
+            action = "give each other site a key server with a key of the same name, or its \
+                      uploads fail. Then repeat the command with '--yes'"
+                .to_owned();
         }
         Some(RuleAddition::KeysNotPassed) if report.settings.kms == Ok(KmsStatus::OtherStore) => {
             message += ". None was added, because only MinIO names its default key";

@@ -4,11 +4,11 @@ use keswick_base::name::KeyName;
 
 use crate::findings;
 use crate::inspection::{BucketRule, InspectedStore, Obstacle, SkippedCheck};
-use crate::options::RuleKind;
+use crate::options::{Options, RuleKind};
 use crate::report::{RuleAddition, StoreReport};
 
 /// Sets the missing rules, and records the results in `report`.
-pub(crate) async fn add(store: &InspectedStore, report: &mut StoreReport, kind: Option<RuleKind>) {
+pub(crate) async fn add(store: &InspectedStore, report: &mut StoreReport, options: &Options<'_>) {
     // With an unusable key, a rule would fail all uploads. With a key that the cluster lacks or
     // could lose, the new objects would be at risk.
     let name = report
@@ -25,17 +25,19 @@ pub(crate) async fn add(store: &InspectedStore, report: &mut StoreReport, kind: 
         .filter(|(_, rule)| **rule == Ok(BucketRule::None))
         .map(|(bucket, _)| bucket.clone())
         .collect();
-    let is_named = report.scope.bucket.is_some();
 
     for bucket in buckets {
         let addition = match key {
             None => RuleAddition::KeysNotPassed,
-            // The replication would stop if its target lacks a key of the same name.
-            Some(_) if !is_named && !store.lacks_replication(&bucket).await => {
+            // The replication would stop if its target lacks a key of the same name. Site
+            // replication copies the rule, and a site without a key server then refuses uploads.
+            Some(_)
+                if !options.adds_rules_to_replicated && !store.lacks_replication(&bucket).await =>
+            {
                 RuleAddition::MayBeReplicated
             }
             Some(key) => {
-                let kind = kind.unwrap_or_else(|| report.fitting_rule(&bucket));
+                let kind = options.rule.unwrap_or_else(|| report.fitting_rule(&bucket));
                 match set_if_missing(store, &bucket, (kind == RuleKind::Kms).then_some(key)).await {
                     Ok(rule) => {
                         report.settings.rules.insert(bucket.clone(), Ok(rule));

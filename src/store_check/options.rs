@@ -29,6 +29,8 @@ pub struct Options<'a> {
     pub skip_log: bool,
     /// Whether to give an encryption rule to the buckets that have none.
     pub add_rules: bool,
+    /// Whether a bucket that may be replicated gets a rule too.
+    pub adds_rules_to_replicated: bool,
     /// Kind of these rules. With `None`, the objects of each bucket decide.
     pub rule: Option<RuleKind>,
     /// Receives the messages that can't wait for the result.

@@ -183,7 +183,11 @@ impl Game {
             self.cluster
                 .until_printed("kes cluster migrate cut-over && echo finished", "finished");
 
-            let newest = until_complete(&self.cluster);
+            // The first success after the keys have come in must have them.
+            let newest = match direction {
+                "into-cluster" => self.json(&format!("{JOB} --json"))["newest"].to_string(),
+                _ => until_complete(&self.cluster),
+            };
             let report = self.json(&format!(
                 r#"kes backup --json --check {newest} --from "$1""#
             ));

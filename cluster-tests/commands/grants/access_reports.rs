@@ -168,7 +168,12 @@ fn a_revocation_prints_the_options_of_the_grant_and_names_a_policy_that_still_se
         kes reload"#,
     );
     let warning = r#"still has access, through the policy "outage""#;
-    prints(&cluster, "kes access revoke billing", &[warning]);
+    let printed = prints(
+        &cluster,
+        "kes access revoke billing || echo exit $?",
+        &[warning, "exit 3"],
+    );
+    assert!(!printed.contains("Ended"), "{printed}");
 }
 
 #[test]
@@ -196,7 +201,7 @@ fn missing_rights_for_a_check_give_a_note_and_no_question() {
         ("access revoke app", "whether all members have the change"),
     ] {
         let note = format!("Note: could not check {question}");
-        assert!(!prints(&cluster, &as_remover(command), &[&note]).contains("WARNING"));
+        assert!(!prints(&cluster, &as_remover(command), &[&note]).contains("WARNING: could not"));
     }
 }
 
@@ -226,7 +231,7 @@ async fn a_check_that_runs_out_of_time_says_so_and_asks_at_a_terminal() {
 
     let shown = finish(asking);
     assert!(
-        shown.contains(warning) && shown.contains("Kept "),
+        shown.contains(warning) && shown.contains("did not "),
         "{shown}"
     );
     let shown = finish(confirmed);

@@ -25,7 +25,7 @@ fn withdrawing_the_default_key_asks_at_a_terminal_and_needs_a_flag_in_a_script()
         terminal.type_in("n\n");
         let shown = finish(terminal);
         assert!(
-            shown.contains(WARNING) && shown.contains("Kept "),
+            shown.contains(WARNING) && shown.contains("did not "),
             "{shown}"
         );
 
@@ -301,7 +301,7 @@ fn another_directory_gets_the_default_key_of_the_first_pattern() {
 fn a_new_api_key_keeps_all_lines_but_credentials() {
     let (cluster, _server) = NewCluster::running();
     cluster.succeeds(&format!(
-        r#"{GRANT}; cd minio-access
+        r#"kes key create other; {GRANT}; cd minio-access
         printf 'export MINIO_KMS_AUTO_ENCRYPTION=on\nexport OLD=%s\n' $(cat apikey) >>env
         printf 'NO_PROXY=a\n  export MINIO_OWN=1\n' >>service.env; sed -i s/minio-default/minio-own/ service.env"#
     ));
@@ -358,4 +358,19 @@ fn a_hand_written_policy_must_decrypt_with_the_default_key_and_is_printed_at_its
         kes access grant minio | grep 'protected the former default key c'",
     );
     cluster.succeeds(r#"kes access revoke minio 2>&1 | grep '"deny":.*"/v1/key/decrypt/a"'"#);
+}
+
+#[test]
+fn a_grant_before_a_restore_changes_nothing() {
+    let grant = "kes access grant minio --keys 'minio*' --preset object-store";
+    let (cluster, server) = NewCluster::running();
+    cluster.succeeds(&format!(
+        "kes key create minio-default; {grant}; kes cluster snapshot save saved"
+    ));
+    drop(server);
+    cluster.succeeds(r#"rm -r "$1/node1/data""#);
+
+    let (cluster, _server) = cluster.start_single_node();
+    cluster.fails(&format!("{grant} --reuse"), "kes cluster snapshot restore");
+    cluster.succeeds("kes cluster snapshot restore saved");
 }

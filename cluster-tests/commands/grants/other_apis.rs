@@ -23,7 +23,7 @@ fn only_the_flag_turns_an_api_on_and_a_repeated_grant_keeps_its_variables() {
     }
     server.reload();
 
-    let has_variables = r#"BAO_ADDR=other; . app-access/env; [[ $VAULT_ADDR = $KES_SERVER && $VAULT_TOKEN = $KES_API_KEY && -f $VAULT_CACERT && -z ${BAO_ADDR-} ]]"#;
+    let has_variables = r#"BAO_ADDR=other VAULT_AGENT_ADDR=other BAO_NAMESPACE=other; . app-access/env; [[ $VAULT_ADDR = $KES_SERVER && $VAULT_TOKEN = $KES_API_KEY && -f $VAULT_CACERT && -z ${BAO_ADDR-}${VAULT_AGENT_ADDR-}${BAO_NAMESPACE-} ]]"#;
     assert_eq!(
         cluster
             .output("kes access grant app --api vault")

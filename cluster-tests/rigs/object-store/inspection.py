@@ -143,7 +143,7 @@ def add_rules(_: Site) -> None:
     Path("reader.json").write_text(commands("Rights", page=PAGE, language="json"))
     shell("mc admin policy create store check reader.json")
     assert all("may be replicated" in finding["message"] for finding in Report("checker --add-rules").expect("bucket_without_rule").problems)
-    assert "'Rights'" in Report("checker/new --add-rules").finding("bucket_without_rule")["action"]
+    assert "'Rights'" in Report("checker/new --add-rules --yes").finding("bucket_without_rule")["action"]
     assert "takes no prefix" in attempt("kes diagnose --store store/new/a --add-rules").stderr
 
     Report("store --add-rules --server 127.0.0.1:1").expect("bucket_without_rule", "store_not_checked")
@@ -156,7 +156,8 @@ def add_rules(_: Site) -> None:
     [skipped] = Report("store --add-rules").expect("bucket_without_rule").problems
     assert skipped["bucket"] == "source" and not rule_of("source")
     assert "bucket_rule_added" not in Report("store/own --add-rules --rule sse-s3").expect().notes
-    Report("store/source --add-rules").expect()
+    assert "'--yes'" in Report("store/source --add-rules").finding("bucket_without_rule")["action"]
+    Report("store/source --add-rules --yes").expect()
     for bucket, rule in {"new": "minio-default", "source": "minio-default", "own": "minio-own", "etags": "sse-s3", "has-s3": "sse-s3"}.items():
         assert rule in rule_of(bucket), (bucket, rule_of(bucket))
 

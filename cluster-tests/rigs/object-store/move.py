@@ -84,20 +84,24 @@ def cut_over() -> None:
 
 
 def migrate_back() -> None:
-    """Undoes the cut-over, and the rest of step 4."""
+    """Undoes steps 5 and 4."""
     Path("moved-keys.txt").rename("first-moved-keys.txt")
+    shell("""for file in kes-cluster/node*/config.yml; do sed -i '/^cluster:/a\\  migrate: true' $file; cat keystore.yml >>$file; done
+        kes reload""")
+    shell(attempt("kes cluster migrate to-keystore").stderr.partition("with: ")[2])
     shell("kes cluster migrate to-keystore")
     until_complete()
     shell(block("kes cluster migrate cut-over", "operate/migration.md"))
     shell("sed -i '/^  migrate: true/d' kes-cluster/*/config.yml; kes reload")
 
 
-def disconnect(vault: Service) -> None:
-    """Follows step 5. Vault is gone before the checks."""
+def disconnect(vault: Service | None) -> None:
+    """Follows step 5. With `vault`, that service is gone before the checks."""
     shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
     deploy, grant, check = manual_pages.commands(GUIDE, "5. Disconnect Vault").splitlines()
     shell(with_test_names(deploy))
-    vault.kill()
+    if vault:
+        vault.kill()
 
     shell(grant)
     diagnosis = attempt(check).stdout
@@ -206,7 +210,8 @@ class Move:
             cut_over()
 
     def return_to_kes(self) -> None:
-        with self.step("the way back from the cut-over"):
+        with self.step("step 5, and the way back from there"):
+            disconnect(None)
             self.use_new_key("minio-after-cut-over")
             migrate_back()
 

@@ -3,6 +3,10 @@
 
 use std::fmt;
 
+/// The words that follow `/v1/key/` in the paths of a policy.
+const KEY_OPERATIONS: &str = "create import describe list generate encrypt decrypt rewrap hmac \
+    sign verify rotate schedule edit disable enable delete remove deleted restore purge";
+
 /// A pattern that matches request paths.
 ///
 /// `/v1/key/create/my*` matches every path that starts with `/v1/key/create/my`. The trailing `*`
@@ -55,6 +59,21 @@ impl Pattern {
         let trimmed = self.0.trim_end();
         let inner = trimmed.strip_suffix('*').unwrap_or(trimmed);
         inner.contains(['*', '?', '['])
+    }
+
+    /// Says what to write instead of this `deny` rule, which looks like a glob.
+    pub fn deny_advice(&self) -> String {
+        let name = self.0.strip_prefix("/v1/key/*/");
+        match name.filter(|name| !Self::from(*name).looks_like_glob()) {
+            Some(name) => {
+                let rules = KEY_OPERATIONS
+                    .split(' ')
+                    .map(|verb| format!("/v1/key/{verb}/{name}"));
+                let rules = rules.collect::<Vec<_>>().join(", ");
+                format!("Delete the rule, which denies nothing, or write instead: {rules}")
+            }
+            None => "Delete the rule, which denies nothing, or write one for each path".to_owned(),
+        }
     }
 
     /// Returns the pattern as it was written.

@@ -274,6 +274,7 @@ fn migration_error(error: &MigrationError) -> (u16, Cow<'static, str>) {
         MigrationError::NotEverywhere(_)
         | MigrationError::NotShared(_)
         | MigrationError::NotStorableExternally(_)
+        | MigrationError::Protected(_)
         | MigrationError::Essential(_)
         | MigrationError::KeysNotKept
         | MigrationError::AlreadyThere

@@ -127,13 +127,14 @@ async fn warn_if_cluster_is_full(client: &Client) {
     }
 }
 
-/// Warns if the API key in `file` has access without the deleted policy `name`.
+/// Returns whether the API key in `file` has access without the deleted policy `name`, and warns
+/// if so.
 ///
 /// A policy in the server's configuration file can also list the identity, and then takes
 /// precedence over the assignment in the cluster. The server reports such an identity under the
 /// configured policy, not under `name`. So the identity can't be found by the application's name,
 /// and must be computed from its API key.
-async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
+async fn warn_if_still_served(client: &Client, name: &str, file: &Path) -> bool {
     let lookup = async {
         let key = read_api_key(file).map_err(|error| Unchecked::Unavailable(error.to_string()))?;
         let identity = key.identity();
@@ -144,12 +145,12 @@ async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
     let question = "whether a policy of the configuration file still serves the application";
     let Some((identity, policy)) = lookup.await.or_report(question).flatten() else {
         // The lookup has failed, or the server doesn't know the identity.
-        return;
+        return false;
     };
     // Only the configured admin is described without a policy name.
     let is_admin = policy.is_empty();
     if is_admin || policy == name {
-        return;
+        return false;
     }
 
     let warning = format!(
@@ -160,6 +161,7 @@ async fn warn_if_still_served(client: &Client, name: &str, file: &Path) {
         quote(&policy)
     );
     print_labeled_error("WARNING:", &warning);
+    true
 }
 
 /// Deletes the policy `name`, and returns whether it existed. `may_have_existed` is false if a
@@ -231,9 +233,8 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     let key_file = usual_directory(name).join(API_KEY_FILE);
     // If the policy existed, check even without a key file, so that the user learns that the check
     // was not possible.
-    if existed || key_file.exists() {
-        warn_if_still_served(&client, name, &key_file).await;
-    }
+    let is_still_served =
+        (existed || key_file.exists()) && warn_if_still_served(&client, name, &key_file).await;
 
     let roles = login_roles_of(&client, name).await;
     if !roles.is_empty() {
@@ -248,7 +249,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         );
     }
 
-    match (args.json, existed) {
+    match (args.json, existed && !is_still_served) {
         (true, _) => Output::detect().print_json(
             &json!({
                 "policy": name,
@@ -261,5 +262,8 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         (false, true) => Output::detect().print(&format!("Ended the access of {}\n", quote(name))),
         (false, false) => Ok(()),
     }?;
+    if is_still_served {
+        return Err(Failure::StillServed);
+    }
     unconfirmed.result()
 }

@@ -39,6 +39,9 @@ pub(crate) struct DiagnoseArgs {
     /// With '--store', give each bucket without an encryption rule one with the default key
     #[arg(long, requires = "store", conflicts_with = "all_objects")]
     pub(crate) add_rules: bool,
+    /// With '--add-rules', confirm that the other sites of replicated buckets have the key too
+    #[arg(short, long, requires = "add_rules")]
+    pub(crate) yes: bool,
     /// With '--add-rules', the kind of rule; sse-s3 keeps MD5 sums as ETags
     #[arg(long, value_name = "KIND", requires = "add_rules", value_parser = ["sse-kms", "sse-s3"])]
     pub(crate) rule: Option<String>,

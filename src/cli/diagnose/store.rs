@@ -21,6 +21,7 @@ pub(super) async fn run(text: &str, args: &DiagnoseArgs) -> Result<(), Failure> 
         read_tiers: args.read_tiers,
         skip_log: args.skip_log,
         add_rules: args.add_rules,
+        adds_rules_to_replicated: args.yes,
         rule: args.rule.as_deref().map(|name| match name {
             "sse-s3" => RuleKind::S3,
             _ => RuleKind::Kms,

@@ -87,6 +87,9 @@ pub(crate) enum Failure {
     /// Access was withdrawn, but a member may still give it.
     #[error("the change is made, but not all members have confirmed it")]
     Unconfirmed,
+    /// An application's policy is deleted, but another policy serves its identity.
+    #[error("the application still has access")]
+    StillServed,
     /// The user pressed Ctrl-C.
     #[error("{}context canceled", context.as_deref().unwrap_or_default())]
     Interrupted {

@@ -12,6 +12,7 @@ use keswick_api::ineffective_rules;
 use keswick_base::identity::Identity;
 use keswick_base::os::files::{self, FileError};
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::{decoding, user_input};
 use keswick_client::{Client, ClientError};
@@ -64,8 +65,8 @@ pub(crate) enum PolicyFileError {
              'deny'", quote(.0))]
     AllowedDespiteFalse(String),
     /// A rule in `deny` has a wildcard before its end, and so matches no request.
-    #[error("{} in 'deny' would deny nothing, because only a '*' at the end is a wildcard",
-            quote(.0))]
+    #[error("{} in 'deny' would deny nothing, because only a '*' at the end is a wildcard. {}",
+            quote(.0), escape_for_display(&Pattern::from(.0.as_str()).deny_advice()))]
     InnerWildcard(String),
     /// `allow` or `deny` has the wrong JSON type.
     #[error("'allow' and 'deny' must be lists of paths, or objects with paths as names")]

@@ -17,7 +17,7 @@ use keswick_state_machine::{
 use keswick_wire::migration::MigrationReport;
 
 use super::ClusterAdmin;
-use crate::migration::cut_over::{CutOverError, join_truncated};
+use crate::migration::cut_over::{CutOverError, KEY_NAMES_REPORTED_MAX, join_truncated};
 use crate::migration::{RollBackError, RollBackOptions};
 
 /// How long a request waits for a migration to end. A migration can't end until all key name locks
@@ -46,12 +46,19 @@ pub enum MigrationError {
     /// These keys consist of more than a value, but an external keystore stores only one value per
     /// key.
     #[error(
-        "{} keys have been rotated or disabled, have aliases or a deletion protection, or are \
-         signing keys or KV secrets (/MOUNT/PATH), and an external keystore can store no signing \
-         keys, no secrets and only one version of each key: {}",
+        "{} keys have been rotated or disabled, have aliases, or are signing keys or KV secrets \
+         (/MOUNT/PATH), and an external keystore can store no signing keys, no secrets and only \
+         one version of each key: {}",
         .0.len(), join_truncated(.0)
     )]
     NotStorableExternally(Vec<String>),
+    /// These keys would lose their protection against deletion.
+    #[error(
+        "an external keystore cannot protect keys against deletion; first lift that protection \
+         with: {}",
+        unprotect_command(.0)
+    )]
+    Protected(Vec<String>),
     /// These keys are [essential](keswick_state_machine::EssentialMark). Such a node would keep
     /// using them after the migration.
     #[error(
@@ -125,6 +132,27 @@ pub enum MigrationError {
     Propose(#[from] ProposeError),
 }
 
+/// Returns one command that lifts the protection of all the keys `names`.
+fn unprotect_command(names: &[String]) -> String {
+    const EDIT: &str = "kes key edit --deletion-allowed true";
+    if names.len() > KEY_NAMES_REPORTED_MAX {
+        format!("kes key ls -q | xargs {EDIT}")
+    } else {
+        format!("{EDIT} {}", names.join(" "))
+    }
+}
+
+/// Returns whether only its protection keeps the key `name` out of an external keystore.
+fn is_only_protected(state: &State, name: &str) -> bool {
+    let keys = state.named_keys(name);
+    keys.current.is_some_and(|mut key| {
+        key.attributes
+            .iter_mut()
+            .for_each(|attributes| attributes.is_protected = false);
+        key.fits_one_value(&keys.removed)
+    })
+}
+
 impl ClusterAdmin {
     /// Starts migrating all keys, either into the cluster or to the external keystore.
     ///
@@ -155,12 +183,12 @@ impl ClusterAdmin {
             KeyLocation::InCluster | KeyLocation::Elsewhere => {}
         }
 
-        let multi_value_keys = raft.local().with_state(|state| {
+        let (protected, multi_value_keys) = raft.local().with_state(|state| {
             state
                 .multi_value_key_names()
                 .into_iter()
                 .map(str::to_owned)
-                .collect::<Vec<_>>()
+                .partition::<Vec<_>, _>(|name| is_only_protected(state, name))
         });
         if !into_cluster && !multi_value_keys.is_empty() {
             // An external keystore can't store these keys, for example because they were rotated.
@@ -175,6 +203,9 @@ impl ClusterAdmin {
         });
         if !essential.is_empty() {
             return Err(MigrationError::Essential(essential));
+        }
+        if !into_cluster && !protected.is_empty() {
+            return Err(MigrationError::Protected(protected));
         }
 
         // All nodes must confirm that they see the same external keystore. If this node can't even

@@ -27,7 +27,7 @@ use crate::external::migration_pair::MigrationPair;
 use crate::replica::Replica;
 
 /// Maximum number of key names in an error message.
-const KEY_NAMES_REPORTED_MAX: usize = 20;
+pub(crate) const KEY_NAMES_REPORTED_MAX: usize = 20;
 
 /// Advice for keys that keep a migration from ending.
 pub(super) const CONFLICT_ADVICE: &str = "the log has the reasons. If a key is denied or damaged \

@@ -56,8 +56,9 @@ pub enum RestoreError {
     #[error(
         "the cluster is not empty (keys: {}, removed keys: {}, policies: {}, identities: {}); \
          restore the snapshot into a new cluster, without `keys` and `aws_kms` in its \
-         configuration. To get back only the keys that this cluster lacks, use 'kes key restore' \
-         for removed keys, and 'kes cluster snapshot merge' for others",
+         configuration. Undo a premature grant with 'kes access revoke'. To get back only the keys \
+         that this cluster lacks, use 'kes key restore' for removed keys, and 'kes cluster \
+         snapshot merge' for others",
         .0.keys, .0.deleted, .0.policies, .0.identities
     )]
     NotEmpty(RecordCounts),

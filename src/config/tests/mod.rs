@@ -947,6 +947,11 @@ fn a_restriction_without_an_effect_is_an_error() {
         ["on", "True", "yes"].map(|on| HEAD.replace("cert: c", &format!("cert: c\n  auth: {on}")));
     for (head, section, problem) in [
         (&*as_true, "transit: {enabled: true}", "require_certificate"),
+        (
+            HEAD,
+            "policy: {a: {deny: [/v1/key/*/x*]}}",
+            "/v1/key/decrypt/x*, ",
+        ),
         (&as_yes, "aws_kms: {enabled: true}", "require_certificate"),
         (
             HEAD,

@@ -35,13 +35,13 @@ const SLOW_START_STEP: Duration = Duration::from_secs(10);
 
 /// The rate at which calls may start.
 pub(super) struct Pace {
-    /// Time between the starts of two calls. Zero until the first 429 or a slow start.
+    /// Time between two requests. Zero until the first 429 or a slow start.
     interval: Duration,
     /// Earliest start of the next call.
     next_at: Instant,
     /// When `interval` was last changed, or the last measurement began.
     since: Instant,
-    /// Number of calls that have succeeded since then.
+    /// Number of requests in the calls that have succeeded since then.
     successes: u32,
     /// Whether a slow start has begun, and no 429 has ended it.
     is_rising: bool,
@@ -87,8 +87,10 @@ impl Pace {
         start
     }
 
-    pub(super) fn record_success(&mut self) {
-        self.successes = self.successes.saturating_add(1);
+    /// Records a successful call. A quota counts each of its `requests`, so each takes a turn.
+    pub(super) fn record_success(&mut self, requests: u32) {
+        self.successes = self.successes.saturating_add(requests);
+        self.next_at += self.interval * (requests - 1);
 
         // Count calls instead of time, so that a pause doesn't raise the pace.
         if self.is_rising && self.interval * self.successes >= SLOW_START_STEP {

@@ -23,13 +23,15 @@ pub struct RestoredDigest {
     keys: u128,
     /// Sum for the other records, which every part has.
     shared: u128,
+    /// Whether the keys are in an external keystore, and so not in the file.
+    pub keys_elsewhere: bool,
 }
 
 impl RestoredDigest {
     /// Adds the digest of another [part](crate::image::Selection::Part) of the same file.
     pub fn add_part(&mut self, part: Self) {
-        self.keys = self.keys.wrapping_add(part.keys);
-        self.shared = part.shared;
+        let keys = self.keys.wrapping_add(part.keys);
+        *self = Self { keys, ..part };
     }
 }
 
@@ -75,7 +77,10 @@ impl State {
 
     /// Returns the digest that says whether a snapshot file is current. Reads the whole state.
     pub fn restored_digest(&self) -> RestoredDigest {
-        let mut digest = RestoredDigest::default();
+        let mut digest = RestoredDigest {
+            keys_elsewhere: self.keys_elsewhere(),
+            ..RestoredDigest::default()
+        };
         for (id, value) in self.restored().records() {
             let hash = Sha256::new_with_prefix(image::prefix(&id, &value)).chain_update(&value);
             let hash: Digest32 = hash.finalize().into();

@@ -5,6 +5,7 @@
 //! exists, and protects it and the keys that it replaces against removal.
 
 use keswick_client::ClientError;
+use keswick_config::DEFAULT_CLIENTS_KEY;
 use keswick_deployment::access::default_keys;
 use keswick_deployment::access::preset::default_key_rule;
 use keswick_deployment::grant::credentials::{ClientSettings, Written};
@@ -44,6 +45,14 @@ impl Grant<'_> {
         let (mut protections, default_key_failure) = match self.protect_default_key(plan).await {
             Ok(protections) => (protections, None),
             Err(failure) if plan.is_first() => return Err(failure),
+            // A policy in a new cluster would block the restore of the former one.
+            Err(_) if !plan.has_policy && self.lacks_all_keys().await => {
+                return Err(self.refused(
+                    "the cluster has no keys, and nothing was changed. If it has lost its data, \
+                     run 'kes cluster snapshot restore', which also brings this access back; see \
+                     guide/restore.md",
+                ));
+            }
             Err(failure) => (Vec::new(), Some(failure)),
         };
 
@@ -77,6 +86,14 @@ impl Grant<'_> {
             api_steps,
             default_key_failure,
         })
+    }
+
+    /// Returns whether the cluster is known to have no current or removed key of a client.
+    async fn lacks_all_keys(&self) -> bool {
+        let (keys, removed) =
+            tokio::join!(self.client.list_keys("*"), self.client.deleted_keys("*"));
+        keys.is_ok_and(|keys| keys.iter().all(|key| key == DEFAULT_CLIENTS_KEY))
+            && removed.is_ok_and(|removed| removed.is_empty())
     }
 
     /// Protects the default key, and returns the changes. Fails if the key is missing.

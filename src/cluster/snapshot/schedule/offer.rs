@@ -86,6 +86,10 @@ impl NewestFile {
     /// Compares the file with the `confirmed` state. Returns the time since the file was last
     /// complete, which is zero if it still is, or `None` if that is unknown.
     async fn lag(&self, confirmed: ConfirmedState, coverage: &BackupCoverage) -> Option<Duration> {
+        // A file from before a cut-over into the cluster lacks all keys, however recent it is.
+        if self.digest.keys_elsewhere && !confirmed.state.keys_elsewhere() {
+            return None;
+        }
         let is_complete = coverage.digest_of(&confirmed.state).await == Some(self.digest);
 
         let mut as_of = self.complete_as_of.lock();
