@@ -187,3 +187,28 @@ fn a_final_removal_at_an_external_keystore_asks_only_people() {
     assert!(finish(terminal).contains(IS_FINAL));
     assert_eq!(cluster.succeeds("kes key rm a b 2>&1"), "");
 }
+
+#[test]
+fn a_use_right_before_a_final_removal_counts() {
+    let (cluster, _node) = configured(r"s/^cluster:/&\n  keep_deleted: 0s/").start_single_node();
+    // The node pauses after it has recorded the first use of `a`.
+    cluster.fails(
+        "kes key create a b; kes key dek a; kes key dek b; kes key rm b",
+        "add '--yes'",
+    );
+}
+
+#[test]
+fn a_stores_key_needs_a_confirmation_after_a_migration_out_of_the_cluster() {
+    let (cluster, _node) = NewCluster::running();
+    cluster.succeeds(&format!(
+        r#"{STEPS}; k=k; store k-default
+        sed -i 's/^cluster:/keystore: {{fs: {{path: keys}}}}\n&\n  migrate: true/' "$1/node1/config.yml"; kes reload
+        kes cluster migrate to-keystore"#
+    ));
+    cluster.until_printed("kes cluster migrate cut-over && echo finished", "finished");
+    cluster.fails(
+        "kes key create k-bucket; kes key rm k-bucket",
+        "may have objects of it",
+    );
+}

@@ -151,7 +151,7 @@ NO_ACCESS: dict[str, Event] = {
         "kes key restore minio-default; kes access grant minio",
     ),
     "removed-key": commands(
-        f"{KES_POLICY}; kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default",
+        f"{KES_POLICY} || [ $? = 3 ]; kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default",
         f"kes key restore minio-default; {GRANT} --force",
     ),
     "outage": outage,

@@ -402,7 +402,7 @@ pub(crate) struct KeyVersionPurgeArgs {
 /// The `--yes` flag of the commands that may ask for a confirmation.
 #[derive(Args)]
 pub(crate) struct YesFlag {
-    /// Do not ask for confirmation; without a terminal, a question needs this flag
+    /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force", visible_short_alias = 'f')]
     pub(crate) yes: bool,
 }

@@ -1,6 +1,7 @@
 //! `kes key rm`: removes keys, and prints how to restore them.
 
 use std::io::{self, IsTerminal as _};
+use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::text::quoting::quote;
@@ -11,6 +12,7 @@ use keswick_deployment::rights::Rights;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::key::{DeletedKeyDescription, DeletedKeyList};
 use keswick_wire::routes;
+use tokio::time::{Instant, sleep_until};
 
 use super::args::KeyRemoveArgs;
 use super::status::last_use_text;
@@ -27,6 +29,9 @@ use crate::unchecked::print_notice;
 
 /// Number of days for which a key counts as recently used.
 const RECENT_DAYS: i64 = 7;
+
+/// Time after which the cluster has recorded the first use of a key at any node.
+const FIRST_USE_DELAY: Duration = Duration::from_millis(1500);
 
 /// Why a change of an object store's default key needs a confirmation.
 pub(super) const STORE_MAY_NEED: &str = "an object store may need it";
@@ -105,6 +110,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     Arguments::new("kes key rm", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
 
+    let uses_known_at = Instant::now() + FIRST_USE_DELAY;
     // For compatibility, scripts get no hint.
     let is_interactive = is_interactive_session();
     let context = |name: &str| format!("failed to remove key {}: ", quote(name));
@@ -115,7 +121,15 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
         let may_be_default_key = default_keys.warn_if_store_may_need(name, print_notice);
         if !args.question.yes {
             let store = default_keys.store_that_decrypts_with(name);
-            confirm_removal(&client, &rights, name, may_be_default_key, store).await?;
+            confirm_removal(
+                &client,
+                &rights,
+                name,
+                may_be_default_key,
+                store,
+                uses_known_at,
+            )
+            .await?;
         }
 
         // List the keys of this name that were removed before, so that the hint below can
@@ -140,23 +154,33 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
 }
 
 /// Confirms the removal of the key `name`, unless it is unused and can be restored. `store` is an
-/// object store that may decrypt with the key.
+/// object store that may decrypt with the key. From `uses_known_at` on, the cluster knows of all
+/// uses before this command.
 async fn confirm_removal(
     client: &Client,
     rights: &OwnRights,
     name: &str,
     may_be_default_key: bool,
     store: Option<&str>,
+    uses_known_at: Instant,
 ) -> Result<(), Failure> {
     let action = format!("remove key {}", quote(name));
-    let describe = async {
+    let describe = async || {
         rights.require(routes::KEY_DESCRIBE, name)?;
         match client.describe_key_with_versions(name).await {
             Err(error) if matches!(error.status(), Some(400 | 404)) => Ok(None),
             key => Ok::<_, Unchecked>(Some(key?)),
         }
     };
-    let (description, retention) = tokio::join!(describe, Retention::of(client, rights, name));
+    let (mut description, retention) =
+        tokio::join!(describe(), Retention::of(client, rights, name));
+
+    let seems_unused = matches!(&description, Ok(Some(key)) if key.last_use.is_none());
+    let depends_on_use = store.is_some() || retention == Retention::TurnedOff;
+    if seems_unused && depends_on_use && Instant::now() < uses_known_at {
+        sleep_until(uses_known_at).await;
+        description = describe().await;
+    }
 
     let last_use = match description {
         // The server will reject the removal, so a question would be pointless.
@@ -172,9 +196,9 @@ async fn confirm_removal(
         Err(unchecked) => Err(unchecked),
     };
 
-    // A keystore that keeps no removed keys records no uses either.
-    let may_be_used = !matches!(last_use, Ok(None)) || retention == Retention::Unsupported;
-    let store = store.filter(|_| may_be_used);
+    let may_be_used = !matches!(last_use, Ok(None));
+    // An external keystore keeps no removed keys, and records no uses either.
+    let store = store.filter(|_| may_be_used || retention != Retention::Kept);
     let usage = match last_use {
         Ok(last) => last
             .filter(|last| is_recent(&last.at))

@@ -1,12 +1,12 @@
 //! Keeps the rule that what a command asks at a terminal needs `--yes` without one.
 
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader};
 
 use keswick_base::os::system;
 use tokio::sync::oneshot;
 
 use super::output::{is_interactive_session, print_labeled_error, print_stderr};
-use super::progress_line::record_answer;
+use super::progress_line::{record_answer, write_stdout};
 use crate::failure::Failure;
 
 /// Succeeds if `has_yes` is set, or the user at a terminal agrees to `action`, such as
@@ -46,9 +46,13 @@ pub(crate) async fn confirm_if_typed(
 async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
     let prompt = format!("{question} [y/N] ");
     let to_failure = |error: io::Error| Failure::Refused(error.to_string());
-    let mut terminal = system::foreground_terminal().filter(|_| !is_interactive_session());
-    match &mut terminal {
-        Some(terminal) => terminal.write_all(prompt.as_bytes()).map_err(to_failure)?,
+    let terminal = system::foreground_terminal().filter(|_| !is_interactive_session());
+    match &terminal {
+        // Keep the progress line from overwriting the question.
+        Some(terminal) => {
+            write_stdout(terminal.try_clone().map_err(to_failure)?, prompt.as_bytes())
+                .map_err(to_failure)?
+        }
         None => print_stderr(&prompt),
     }
 

@@ -35,8 +35,8 @@ const LISTED_NAMES_MAX: usize = 100;
 /// The keystore that the text describes has had keys, and has none now.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0} has had keys, and has none now; mount its volume, or restore its data. If the keys are no \
-     longer needed, set `allow_missing_keys: true` in the section `keystore` for one start"
+    "{0} has had keys, and has none now; mount its volume, or restore its data. To serve it \
+     without those keys, set `allow_missing_keys: true` in the section `keystore` for one start"
 )]
 pub struct KeysMissing(pub String);
 
