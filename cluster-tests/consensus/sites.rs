@@ -5,6 +5,7 @@ use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt};
 use crate::harness::cluster::setups::add_second_site;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::command::diagnose::until_finding;
+use crate::harness::command::pty::Terminal;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 async fn start() -> Cluster {
@@ -39,6 +40,38 @@ pub(super) fn take_over(node: &Node, flags: &[&str]) -> (bool, String) {
     (output.status.success(), text)
 }
 
+/// Asserts that `kes cluster site` with the words of `line` asks if it is typed or in a pipeline, and needs `--yes` otherwise.
+fn assert_asks(node: &Node, line: &str) {
+    for (prefix, expected) in [
+        ("", "did not"),
+        ("true |", "did not"),
+        ("true | setsid --wait", "add '--yes'"),
+    ] {
+        let script = format!(r#"{prefix} "$0" cluster site {line}; echo "exit $?""#);
+        let args = [
+            "--wait",
+            "--ctty",
+            "sh",
+            "-c",
+            &script,
+            env!("CARGO_BIN_EXE_kes"),
+        ];
+        let mut command = node.run.program("setsid", &args);
+        command.env("KES_SERVER", format!("127.0.0.1:{}", node.port));
+        let mut terminal = Terminal::spawn(command.env("KES_API_KEY", api_key("admin")));
+        terminal.type_in("n\n");
+        wait_for(line, WAIT_TIMEOUT, || {
+            terminal.child.try_wait().expect("a process")
+        });
+
+        let shown = terminal.finish();
+        assert!(
+            shown.contains(expected) && shown.contains("exit 1"),
+            "{script}: {shown}"
+        );
+    }
+}
+
 #[track_caller]
 pub(super) fn assert_takeover_refused(node: &Node, reason: &str) {
     let (succeeded, text) = take_over(node, &["--yes"]);
@@ -51,13 +84,13 @@ async fn the_voters_move_to_the_other_site_and_back() {
     let node = &cluster.nodes[1];
     for (line, reason) in [
         ("cluster site switch north", "no member has the site"),
-        ("cluster site switch west", "add '--yes'"),
         ("cluster demote node1", "is the leader"),
         ("cluster transfer-leadership node2", "is a learner"),
     ] {
         let refusal = node.kes_error(line);
         assert!(refusal.contains(reason), "{line}: {refusal}");
     }
+    assert_asks(node, "switch west -k");
     let plan = node.kes_ok("cluster site switch --dry-run west");
     assert!(
         plan.contains("4. make node2 the leader\n  5. make node1 a learner"),
@@ -120,6 +153,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     cluster.nodes[1].start();
     assert_takeover_refused(&cluster.nodes[1], "in use");
 
+    assert_asks(&cluster.nodes[2], "take-over --config server.yml");
     for (flags, succeeds, expected) in [
         (&[][..], false, "exclude node1 from the cluster"),
         (&["--dry-run"], true, "No member objects"),
@@ -182,6 +216,11 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     assert!(first.kes_error(&rejoin).contains("stop it"));
     first.stop();
 
+    assert_asks(
+        first,
+        &rejoin.replace("cluster site ", "").replace(" --yes", " -k"),
+    );
+
     // The directory of an earlier reset is left, and must not be taken for the newest one.
     std::fs::create_dir(first.run.path("data.removed-2")).expect("a directory");
     let (run, port, line) = (first.run.clone(), second.port, rejoin.clone());
@@ -205,6 +244,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
         assert_decrypts(&second.dial(), name, ciphertext).await;
     }
 
+    assert_asks(first, "end-takeover -k");
     first.kes_ok("cluster site end-takeover --yes");
     first.kes_ok("key create new");
     assert_eq!(decrypt(&second.dial(), "unknown", &old).await.status, 404);

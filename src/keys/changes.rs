@@ -1,5 +1,5 @@
-//! The code path for all key changes: checks the permission, sends the command to the keystore,
-//! updates the cache and writes the audit record.
+//! The code path for all key changes: checks the permission and the name of a new key, sends the
+//! command to the keystore, updates the cache and writes the audit record.
 //!
 //! Some keys are protected, because the server derives the secrets of AWS KMS clients from them.
 //! Only the admin may change the [clients key](keswick_crypto::signing_secret). The

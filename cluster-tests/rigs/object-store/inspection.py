@@ -254,7 +254,7 @@ def unusable_keys(_: Site) -> None:
     assert report.counts() == {"unreadable": MANY} and time.monotonic() - began < 180
     report.follow("unreadable_objects")
 
-    shell("kes key rm minio-many")
+    shell("kes key rm --yes minio-many")
     Report("store/many").expect("store_key_unusable", "store_key_missing", "unreadable_objects").follow("store_key_missing")
 
     shell("for version in 1 2; do kes key rotate minio-many; kes key version disable minio-many $version; done")
@@ -378,9 +378,12 @@ def users(site: Site) -> None:
     restart(site.store)
     Report("store/rule").expect()
 
+    shell("kes key edit --deletion-allowed true minio-default")
     shell("kes key rotate minio-default; for step in disable rm; do kes key version $step --yes minio-default 3; done")
+    shell("kes key edit --deletion-allowed false minio-default")
     assert "version restore" in Report("store/rule").expect("store_key_unusable").problems[0]["action"]
-    shell("kes key version purge --yes minio-default 3")
+    shell("kes key edit --deletion-allowed true minio-default; kes key version purge --yes minio-default 3")
+    shell("kes key edit --deletion-allowed false minio-default")
     assert "store_key_retired" in Report("store/rule").expect().notes
 
 

@@ -9,7 +9,8 @@ use keswick_wire::routes;
 use serde_json::json;
 
 use super::args::KeyCreateArgs;
-use super::remove::{OwnRights, removal_text, removed_keys};
+use super::precautions::{OwnRights, removed_keys};
+use super::remove::removal_text;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
@@ -22,11 +23,12 @@ pub(super) async fn run(args: &KeyCreateArgs) -> Result<(), Failure> {
     Arguments::new("kes key create", &args.keys.rest).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
     let context = |name: &str| format!("failed to create key {}: ", quote(name));
-    let rights = OwnRights::query(&client, &context(&args.keys.rest[0])).await?;
+    let rights =
+        OwnRights::unless_confirmed(&client, &args.question, &context(&args.keys.rest[0])).await?;
 
     each_with_progress("Creating", &args.keys.rest, async |name| {
-        if !args.question.yes {
-            confirm_name(&client, &rights, name, args.if_missing).await?;
+        if let Some(rights) = &rights {
+            confirm_name(&client, rights, name, args.if_missing).await?;
         }
         let is_created = create(&client, name, args, &context(name)).await?;
 
@@ -108,7 +110,7 @@ pub(super) async fn confirm_name(
     } else if if_missing {
         confirm(&action, &reason, /* has_yes */ false).await
     } else {
-        confirm_if_typed(&action, &reason, /* has_yes */ false).await
+        confirm_if_typed(&action, &reason).await
     }
 }
 

@@ -9,7 +9,7 @@ use keswick_base::text::{base64, decoding, user_input};
 
 use super::args::KeyImportArgs;
 use super::create::confirm_name;
-use super::remove::OwnRights;
+use super::precautions::OwnRights;
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
@@ -64,8 +64,7 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
 
     let client = connect::connect(&args.connection)?.client;
     let context = format!("failed to import {}: ", quote(name));
-    if !args.question.yes {
-        let rights = OwnRights::query(&client, &context).await?;
+    if let Some(rights) = OwnRights::unless_confirmed(&client, &args.question, &context).await? {
         confirm_name(&client, &rights, name, /* if_missing */ false).await?;
     }
     client

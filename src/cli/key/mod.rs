@@ -8,6 +8,7 @@ mod encryption;
 mod import;
 mod import_vault;
 mod long_list;
+mod precautions;
 mod remove;
 pub(crate) mod removed_keys;
 mod rotate;

@@ -8,13 +8,13 @@ use keswick_base::text::quoting::quote;
 use keswick_client::Client;
 use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_deployment::concurrent_reads::keys::KeyLocation;
-use keswick_deployment::rights::Rights;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::key::{DeletedKeyDescription, DeletedKeyList};
 use keswick_wire::routes;
 use tokio::time::{Instant, sleep_until};
 
 use super::args::KeyRemoveArgs;
+use super::precautions::{OwnRights, Retention, STORE_MAY_NEED, may_have_objects};
 use super::status::last_use_text;
 use crate::args::positional::Arguments;
 use crate::connect;
@@ -33,78 +33,6 @@ const RECENT_DAYS: i64 = 7;
 /// Time after which the cluster has recorded the first use of a key at any node.
 const FIRST_USE_DELAY: Duration = Duration::from_millis(1500);
 
-/// Why a change of an object store's default key needs a confirmation.
-pub(super) const STORE_MAY_NEED: &str = "an object store may need it";
-
-/// What becomes of a key or a version that is removed.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Retention {
-    Kept,
-    /// The cluster has `keep_deleted: 0s`.
-    TurnedOff,
-    /// The keystore or the server keeps no removed keys.
-    Unsupported,
-    Unknown,
-}
-
-impl Retention {
-    pub(super) async fn of(client: &Client, rights: &OwnRights, name: &str) -> Self {
-        match removed_keys(client, rights, name).await {
-            Ok(Some(page)) if page.keep_hours == Some(0) => Self::TurnedOff,
-            Ok(Some(_)) => Self::Kept,
-            Ok(None) => Self::Unsupported,
-            Err(_) => Self::Unknown,
-        }
-    }
-
-    /// Says that a removal may be final, or returns `None` if it can be undone.
-    pub(super) fn reason(self) -> Option<&'static str> {
-        match self {
-            Self::Kept => None,
-            Self::TurnedOff | Self::Unsupported => Some(IS_FINAL),
-            Self::Unknown => Some("it may not be restorable afterwards"),
-        }
-    }
-}
-
-/// The user's rights, or `None` if the server doesn't report them. The checks before a change skip
-/// what the user may not request, because the server would report that as a problem.
-pub(super) struct OwnRights(Option<Rights>);
-
-impl OwnRights {
-    /// Queries the rights. `context` starts the error message for an unavailable server.
-    pub(super) async fn query(client: &Client, context: &str) -> Result<Self, Failure> {
-        match Rights::of(client).await {
-            Err(error) if error.is_refusal() => Ok(Self(None)),
-            rights => Ok(Self(Some(rights.or_failure(context)?))),
-        }
-    }
-
-    /// Fails if the user is known to lack the right to `route` for the key `name`.
-    pub(super) fn require(&self, route: &str, name: &str) -> Result<(), Unchecked> {
-        self.0
-            .as_ref()
-            .map_or(Ok(()), |rights| rights.require(route, name))
-    }
-}
-
-/// Returns the page with the removed keys `name`, or `None` if the server keeps no removed keys.
-pub(super) async fn removed_keys(
-    client: &Client,
-    rights: &OwnRights,
-    name: &str,
-) -> Result<Option<DeletedKeyList>, Unchecked> {
-    rights.require(routes::KEY_DELETED, name)?;
-    match client.deleted_keys_page(name).await {
-        Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(None),
-        page => Ok(Some(page?)),
-    }
-}
-
-pub(super) fn may_have_objects(store: &str) -> String {
-    format!("the object store {} may have objects of it", quote(store))
-}
-
 pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rm", names).required("key name")?;
@@ -114,16 +42,16 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     // For compatibility, scripts get no hint.
     let is_interactive = is_interactive_session();
     let context = |name: &str| format!("failed to remove key {}: ", quote(name));
-    let rights = OwnRights::query(&client, &context(&names[0])).await?;
+    let rights = OwnRights::unless_confirmed(&client, &args.question, &context(&names[0])).await?;
     let default_keys = DefaultKeys::find(&client, names).await;
 
     each_with_progress("Removing", names, async |name| {
         let may_be_default_key = default_keys.warn_if_store_may_need(name, print_notice);
-        if !args.question.yes {
+        if let Some(rights) = &rights {
             let store = default_keys.store_that_decrypts_with(name);
             confirm_removal(
                 &client,
-                &rights,
+                rights,
                 name,
                 may_be_default_key,
                 store,
@@ -189,7 +117,11 @@ async fn confirm_removal(
         // An external keystore also reports a key as missing if it can still undelete it.
         Ok(None) if KeyLocation::of(client).await != KeyLocation::Local => {
             let reason = "it does not exist, and the keystore may no longer be able to undelete it";
-            return confirm_if_typed(&action, reason, /* has_yes */ false).await;
+            return if may_be_default_key || store.is_some() {
+                confirm(&action, reason, /* has_yes */ false).await
+            } else {
+                confirm_if_typed(&action, reason).await
+            };
         }
         // The removal will report that the key is missing.
         Ok(None) => return Ok(()),
@@ -233,7 +165,7 @@ async fn confirm_removal(
         // Like MinIO KES, print nothing when a script removes a key file.
         Ok(())
     } else {
-        confirm_if_typed(&action, &reason, /* has_yes */ false).await
+        confirm_if_typed(&action, &reason).await
     }
 }
 

@@ -16,7 +16,7 @@ use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
 use serde_json::json;
 
 use super::args::{KeyPurgeArgs, KeyRestoreArgs};
-use super::remove::may_have_objects;
+use super::precautions::may_have_objects;
 use super::signing::is_signing_key;
 use crate::args::ListArgs;
 use crate::args::positional::Arguments;

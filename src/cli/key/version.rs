@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::args::KeyVersionCommand;
 use super::args::{KeyVersionChangeArgs, KeyVersionPurgeArgs, KeyVersionRestoreArgs};
-use super::remove::{OwnRights, Retention, STORE_MAY_NEED};
+use super::precautions::{OwnRights, Retention, STORE_MAY_NEED};
 use super::removed_keys::{RESTART_ADVICE, confirm_purge, resolve_deleted_key_id};
 use super::signing::is_signing_key;
 use crate::args::NamesArgs;
@@ -87,12 +87,16 @@ async fn remove_version(args: &KeyVersionChangeArgs) -> Result<(), Failure> {
 
     let reason = if version.may_be_default_key(&client).await {
         Some(STORE_MAY_NEED)
+    } else if let Some(rights) =
+        OwnRights::unless_confirmed(&client, &args.question, &version.context).await?
+    {
+        match Retention::of(&client, &rights, name).await {
+            // The server has no versions either. The removal will report that.
+            Retention::Unsupported => None,
+            retention => retention.reason(),
+        }
     } else {
-        // Without removed keys, the server has no versions either. The removal will report that.
-        let rights = OwnRights::query(&client, &version.context).await?;
-        Some(Retention::of(&client, &rights, name).await)
-            .filter(|retention| *retention != Retention::Unsupported)
-            .and_then(Retention::reason)
+        None
     };
     if let Some(reason) = reason {
         confirm(&format!("remove {subject}"), reason, args.question.yes).await?;

@@ -28,15 +28,11 @@ pub(crate) async fn confirm(action: &str, reason: &str, has_yes: bool) -> Result
     Ok(())
 }
 
-/// Like [`confirm`], for what a script for MinIO KES can meet. Such a script has no `--yes`, so it
+/// Like [`confirm`] without `--yes`, for what a script for MinIO KES can meet. Such a script
 /// gets only a warning.
-pub(crate) async fn confirm_if_typed(
-    action: &str,
-    reason: &str,
-    has_yes: bool,
-) -> Result<(), Failure> {
-    if has_yes || is_interactive_session() {
-        return confirm(action, reason, has_yes).await;
+pub(crate) async fn confirm_if_typed(action: &str, reason: &str) -> Result<(), Failure> {
+    if is_interactive_session() {
+        return confirm(action, reason, /* has_yes */ false).await;
     }
     print_labeled_error("WARNING:", &format!("about to {action}, but {reason}"));
     Ok(())

@@ -66,6 +66,7 @@ pub(super) struct GatewayShared {
     /// Names of the keys from the configuration that a task is still creating. That task owns the
     /// list, so the weak reference expires when the task ends.
     pub(super) pending_keys: Published<Weak<Vec<String>>>,
+    /// Remembers whether the configured keystore has had keys.
     note: Published<Arc<KeystoreNote>>,
     /// Serializes replacements of `current`.
     writer: Mutex<()>,

@@ -65,6 +65,7 @@ pub struct KeystoreNote {
     own_deletions: AtomicU64,
     /// Whether the last search has found that the keys are missing.
     are_keys_missing: AtomicBool,
+    /// Whether the log says already that the keystore denies a search.
     has_reported_denial: AtomicBool,
     /// Lets one request at a time search for a key.
     search_lock: tokio::sync::Mutex<()>,
@@ -267,8 +268,12 @@ impl KeystoreNote {
         likely_names: &[KeyName<'_>],
     ) -> Result<Content, StoreError> {
         let noted = self.sighting.lock().clone().and_then(|last| last.name);
-        let mut names = Vec::from_iter(noted.as_ref().map(OwnedKeyName::borrowed));
-        names.extend(likely_names.iter().take(KEYS_COMPARED_MAX));
+        let likely_names = likely_names.iter().copied().take(KEYS_COMPARED_MAX);
+        let names = noted
+            .iter()
+            .map(OwnedKeyName::borrowed)
+            .chain(likely_names)
+            .collect::<Vec<_>>();
 
         let limit = if self.requires_keys() {
             REMOTE_LISTING_TIMEOUT
