@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use keswick_access::Access;
 use keswick_base::name::has_dots;
 use keswick_telemetry::metrics::Rejection;
+use keswick_wire::aws_secrets::OWN_SECRET_QUERY;
 use keswick_wire::diagnosis::ReportScope;
 use keswick_wire::transit::{
     COMPARE_BACKUP_QUERY, COMPARE_SIGNING_BACKUP_QUERY, IMPORT_BACKUP_QUERY, TransitQuery,
@@ -307,6 +308,9 @@ impl FrontEndOperation for Operation {
             Self::DescribeIdentity => Box::pin(identity::describe(api, request)).await,
             Self::ListIdentities => Box::pin(identity::list(api, request)).await,
             Self::DeleteIdentity => Box::pin(identity::delete(api, request)).await,
+            Self::DescribeSelf if request.head.has_flag(OWN_SECRET_QUERY) => {
+                Box::pin(aws_secrets::own_secret(api, request)).await
+            }
             Self::DescribeSelf => Box::pin(identity::describe_self(api, request)).await,
             Self::ChangeAwsSecrets => Box::pin(aws_secrets::change(api, request, body)).await,
             Self::ErrorLog => log::errors(api, request),

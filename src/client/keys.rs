@@ -2,6 +2,7 @@
 
 use keswick_base::limits::KEY_DESCRIPTION_BYTES_MAX;
 use keswick_base::secret::SecretBytes;
+use keswick_wire::aws_secrets::OWN_SECRET_QUERY;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::{
     self, KeyDescription, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
@@ -214,6 +215,13 @@ impl Client {
         let call = Call::new(Method::PUT, path(routes::KEY_HMAC, NameKind::Key, name)?)
             .with_body(request::hmac(message));
         self.send_and_parse(&call, HMAC_BYTES_MAX, response::parse_hmac)
+            .await
+    }
+
+    /// Returns the HMAC that is this client's secret for the AWS KMS API.
+    pub async fn own_aws_secret(&self) -> Result<Vec<u8>, ClientError> {
+        let path = format!("{}?{OWN_SECRET_QUERY}", routes::IDENTITY_SELF_DESCRIBE);
+        self.get(&path, RESPONSE_BYTES_MAX, response::parse_hmac)
             .await
     }
 }

@@ -8,6 +8,9 @@ use crate::status::reader;
 /// know the query ignore it.
 pub const CLIENTS_KEY_QUERY: &str = "clients_key=";
 
+/// Query with which `/v1/identity/self/describe` returns the client's own secret, as an HMAC.
+pub const OWN_SECRET_QUERY: &str = "aws_secret";
+
 /// Request body. Unknown fields are rejected, because a misspelled field could invalidate the
 /// secrets of all clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,20 +1,26 @@
 //! Handler of `/v1/identity/aws-secrets`, which replaces the secrets of all AWS KMS clients, and
-//! the derivation of secrets through `/v1/key/hmac/`.
+//! the derivation of secrets through `/v1/key/hmac/` and `/v1/identity/self/describe`.
 //!
 //! A client's AWS secret is not stored. It is the HMAC, with the key `aws_kms.clients_key`, of a
 //! message that names the client. A replacement adds a new salt to that message. The old secrets
 //! keep working for a while, so that the clients can be updated.
 
+use keswick_access::Refusal;
 use keswick_access::audit::Detail;
+use keswick_access::authz::policy_set::PolicySet;
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_crypto::signing_secret::{SecretAge, unsalted_message_for};
-use keswick_keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
+use keswick_crypto::tls::certificate::identity_of;
+use keswick_keys::{AwsSecretsChange, Hmac, KNOWLEDGE_AGE_MAX, KeyError};
 use keswick_wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};
 use keswick_wire::go_json::to_go_json;
+use keswick_wire::response;
 
 use crate::context::Api;
+use crate::handlers::key::secret_reply;
+use crate::handlers::policy::policies_for_lookup;
 use crate::message::error::ApiError;
 use crate::message::incoming::Body;
 use crate::message::reply::Reply;
@@ -79,6 +85,36 @@ pub(crate) async fn change(
     Ok(Reply::json(to_go_json(&AwsSecretsResponse {
         old_secrets_until: until.to_rfc3339(),
     })))
+}
+
+/// Responds with the HMAC that is the client's own current secret.
+///
+/// The client must have a policy, and must have proven in this connection's handshake that it has
+/// its private key. A secret doesn't expire, so a token or a proxy must not be able to get it.
+pub(crate) async fn own_secret(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+    let client = request.common.identity();
+    // A proxy's forwarded certificate would be a second chain.
+    let is_direct = match &(request.certificates)()[..] {
+        [chain] => chain
+            .first()
+            .is_some_and(|leaf| identity_of(leaf).is_ok_and(|owner| owner == *client)),
+        _ => false,
+    };
+    let assignment = |policies: &PolicySet| Some(policies.assigned_policy(client)?.origin.into());
+    if !is_direct || assignment(&*policies_for_lookup(api, assignment).await?).is_none() {
+        return Err(Refusal::NotAllowed.into());
+    }
+    if api.routes.load().aws().is_none() {
+        return Err(KeyError::refused("the AWS KMS API is off".to_owned()).into());
+    }
+
+    let message = hmac_input(api, request, (client.clone(), SecretAge::Current)).await?;
+    let key = clients_key(api)?;
+    let mac = api
+        .keys()
+        .hmac_for_server(key.borrowed(), Hmac { message })
+        .await?;
+    Ok(secret_reply(response::hmac(&mac.sum)))
 }
 
 /// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old
