@@ -62,7 +62,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
         "deploy/sidecar.md",
         "",
-        "needs Ceph and SeaweedFS: cluster-tests/rigs/clients/sidecar.sh",
+        "needs object stores: clients/sidecar.sh and object-store/distributed.py in cluster-tests/rigs",
     ),
     (
         "deploy/minio.md",

@@ -14,9 +14,6 @@ const MEMBERS: &str = "operate/members.md";
 const AS_ADMIN: &str = ". kes-cluster/admin.env";
 /// Start of the block that restores a snapshot.
 pub(super) const RESTORE: &str = ". kes-cluster/admin.env\nkes cluster snapshot restore";
-/// Start of the block that saves a snapshot before an upgrade.
-const SAVE_BEFORE_UPGRADE: &str =
-    ". kes-cluster/admin.env\nkes cluster status --wait\nkes cluster snapshot save";
 const NODES: std::ops::RangeInclusive<usize> = 1..=4;
 
 /// An operator who works on four machines. The fourth runs no node at first.
@@ -211,9 +208,7 @@ fn change_members(operator: &mut Operator<'_>) {
     operator.follow("operate/upgrades.md", "kes status --check ready");
     operator
         .until_status(|status| status.contains("healthy") && status.matches(" yes ").count() == 3);
-    operator.follow(RUN, "kes cluster status");
     operator.reader.assert_works("mkdir ../backups");
-    operator.follow(RUN, SAVE_BEFORE_UPGRADE);
 }
 
 /// Gives nodes 1 and 2 the data of node 3, which is the remedy after their disks were replaced with old copies.

@@ -1,4 +1,4 @@
-# Installs the hosts, and restores the snapshot that `kes init --snapshot` has checked. After a failure, repeat the same
+# Stops MinIO, installs the nodes, and restores the snapshot that `kes init --snapshot` has checked. After a failure, repeat the same
 # command. See guide/restore.md in the manual.
 #
 #     ansible-playbook -i kes-cluster/inventory.yml restore.yml -e kes_package=FILE
@@ -12,6 +12,18 @@
       ansible.builtin.import_role:
         name: keswick
         tasks_from: check-snapshot
+
+    - name: Find out whether the nodes are empty
+      ansible.builtin.import_role:
+        name: keswick
+        tasks_from: plan
+      vars:
+        kes_job: deploy
+
+- name: Stop MinIO
+  ansible.builtin.import_playbook: roles/update-services.yml
+  vars:
+    kes_first_stage: stop
 
 - name: Start an empty cluster
   ansible.builtin.import_playbook: roles/update-hosts.yml
@@ -34,3 +46,8 @@
         msg: "{{ kes_changes.stdout_lines + kes_changes.stderr_lines | reject('match', 'Waiting') | list + kes_restore.stdout_lines }}"
       run_once: true
       when: not ansible_check_mode
+
+- name: Report the hosts on which MinIO was not stopped
+  ansible.builtin.import_playbook: roles/update-services.yml
+  vars:
+    kes_first_stage: ""

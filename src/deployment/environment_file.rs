@@ -103,7 +103,7 @@ impl VariableSet {
 
     /// Returns the variables that would conflict with this set, if a shell had them. An environment
     /// file unsets them.
-    fn conflicting_names(self) -> Vec<&'static str> {
+    pub(crate) fn conflicting_names(self) -> Vec<&'static str> {
         // `kes` prefers these variables to `KES_SERVER` and `KES_API_KEY`.
         let aliases = ["MINIO_KES_SERVER", "MINIO_KES_API_KEY"];
         match self {

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use keswick_base::name::is_valid_key_name;
 use keswick_base::os::files::{self, FileError};
-use keswick_base::secret::SecretString;
+use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::decoding;
 
 use crate::environment_file::{DEFAULT_KEY, LAST_GENERATED_LINE, VariableSet};
@@ -76,9 +76,18 @@ impl WrittenEnvironment {
             return Ok(Self::default());
         }
 
-        let content = files::read(path)?;
-        let text = String::from_utf8_lossy(&decoding::utf8(content.expose())).into_owned();
-        Ok(Self(SecretString::new(text)))
+        Ok(Self::join([&files::read(path)?]))
+    }
+
+    /// Returns the variables of files with these `contents`, of which later ones win.
+    pub fn join<'a>(contents: impl IntoIterator<Item = &'a SecretBytes>) -> Self {
+        let texts = contents.into_iter().map(|content| {
+            let bytes = decoding::utf8(content.expose());
+            SecretString::new(String::from_utf8_lossy(&bytes).into_owned())
+        });
+        let texts = texts.collect::<Vec<_>>();
+        let parts = texts.iter().map(SecretString::expose).collect::<Vec<_>>();
+        Self(SecretString::new(parts.join("\n")))
     }
 
     /// Returns whether the file is missing or empty.

@@ -346,8 +346,8 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
     } else if job == Some(BackupJobStatus::default()) {
         (
             Note,
-            "the snapshots would be lost with the members; see '4. Set up the backup' in \
-             guide/production.md",
+            "the snapshots would be lost with the members; see 'Set up the backup' in \
+             operate/backup.md",
         )
     } else if job.is_some_and(|job| job.unconfirmed_age.is_some()) {
         (

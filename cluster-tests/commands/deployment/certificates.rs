@@ -166,7 +166,7 @@ fn a_replacement_without_the_new_key_does_not_pretend_to_succeed() {
 }
 
 #[test]
-fn a_renewal_for_another_machine_says_what_to_copy_and_when_it_is_cut_short() {
+fn a_renewal_for_another_machine_says_how_to_install_it_and_when_it_is_cut_short() {
     let cluster = NewCluster::init(1);
     cluster.succeeds(&format!(
         "kes init --hosts 127.0.0.1 --port {}",
@@ -178,11 +178,13 @@ fn a_renewal_for_another_machine_says_what_to_copy_and_when_it_is_cut_short() {
     let printed = cluster.succeeds("kes cert renew --new-authority; kes cert renew --switch 2>&1");
     for text in [
         "cut short",
-        "kes-cluster/node1/server.key /etc/kes/server.key",
+        "ansible-playbook -i kes-cluster/inventory.yml",
         "unknown which certificate",
     ] {
         assert!(printed.contains(text), "{printed}");
     }
+    assert!(!printed.contains("sudo install"), "{printed}");
+    cluster.succeeds("rm kes-cluster/inventory.yml; kes cert renew | grep 'node1/server.key /etc/kes/server.key'");
     cluster.fails("kes cert renew --drop-old", "was not reached");
 }
 

@@ -110,12 +110,10 @@ fn the_printed_commands_for_hosts_are_those_of_the_manual() {
     let manual = concat!(
         include_str!("../../../src/docs/guide/production.md"),
         include_str!("../../../src/docs/guide/run.md"),
-        include_str!("../../../src/docs/deploy/cluster.md"),
     );
     let printed = NewCluster::init(1)
-        .succeeds("kes init --hosts a.test; kes cluster add --files-only --host b.test node2")
-        .replace("=FILE", "=keswick.deb")
-        .replace("/node2/*", "/node1/*");
+        .succeeds("kes init --hosts a.test --backup c.test --store d.test; kes cluster add --files-only --host b.test node2")
+        .replace("=FILE", "=keswick.deb");
     assert!(!printed.contains("'data'"), "{printed}");
 
     // The other indented lines describe files.
@@ -124,9 +122,9 @@ fn the_printed_commands_for_hosts_are_those_of_the_manual() {
         .filter(|line| line.starts_with("    ") && !line.starts_with("    kes-cluster/"))
         .map(|line| line.trim_end_matches("&&").trim())
         .collect::<Vec<_>>();
-    assert_eq!(commands.len(), 8, "{printed}");
+    assert_eq!(commands.len(), 3, "{printed}");
     for command in commands {
-        let is_shown = ['\n', '`']
+        let is_shown = ['\n', ' ']
             .iter()
             .any(|end| manual.contains(&format!("{command}{end}")));
         assert!(is_shown, "{command}");

@@ -29,16 +29,6 @@ if [ $# -gt 1 ]; then
     [ $# -gt 5 ] || chosen+=(restart settings renewal growth lost_host dead_host rotation wrapped_keys revoked_secret missing_routes restore)
 fi
 
-# Runs a playbook of the package. All output is also kept, for the search for secrets.
-play() { # NAME ARGUMENT...
-    ansible-playbook -i "${directory:-kes-cluster}/inventory.yml" "unpacked/usr/share/keswick/ansible/$1.yml" -vvv --diff \
-        -e kes_pause=0 "${@:2}" </dev/null 2>&1 | tee -a all.log >last.log
-}
-last_lines() { grep -E '^(TASK|fatal|\[ERROR|node. +:)|"(msg|stderr)": "[^"]' last.log | tail -n 20 | cut -c 1-700; }
-succeeds() { play "$@" || fail "$*: $(last_lines)"; }
-stops_with() { # PATTERN NAME ARGUMENT...
-    ! play "${@:2}" && grep -Eq -- "$1" last.log || fail "${*:2} has not stopped with '$1': $(last_lines)"
-}
 state() {
     sha256sum host?/root/etc/kes/*
     for number in "${!containers[@]}"; do on "$number" systemctl show -P MainPID kes; done
@@ -64,8 +54,8 @@ has_restarted_last() { # NODE
 
 installation() {
     for number in 1 2 3; do boot $number; done
-    package=$first_package follows guide/production.md '2. Start the nodes'
-    grep -q 'ansible-playbook -i kes-cluster/inventory.yml' last.log
+    prints 'ansible-playbook -i kes-cluster/inventory.yml' kes init --hosts 10.77.0.11,10.77.0.12,10.77.0.13
+    succeeds deploy -e kes_package=$first_package
     as_admin
     are_equal 1 2 3
     grep -q "id: $(healthy | jq .cluster_id)" host3/root/etc/kes/config.yml
@@ -94,7 +84,8 @@ stop_load() { [ -z "$load" ] || { kill "$load" && wait "$load" && load=; } || fa
 upgrade() {
     local before
     before=$(healthy)
-    follows guide/run.md Upgrade
+    # `kes overview` would fail, because this cluster has no backup yet.
+    edit='/^kes overview/d' follows guide/run.md Upgrade
     has_restarted_last "$(jq -r .leader <<<"$before")"
     follows operate/upgrades.md Downgrade
     healthy | jq -e --argjson old "$before" 'all(.members[]; .version == $old.members[0].version)'
@@ -367,7 +358,8 @@ missing_routes() {
 restore() {
     stop_load
     boot 6
-    follows guide/production.md '4. Set up the backup' 1
+    echo 'kes_backup: {hosts: {10.77.0.16: }}' >>kes-cluster/inventory.yml
+    succeeds deploy -e kes_package=new.deb
     kes access grant leaky --keys 'key-*' && kes access grant alice --preset admin && rm -r alice-access
     kes key rotate minio-default && echo last | mc pipe --quiet store/bucket/last
     new_data_key last
@@ -382,12 +374,11 @@ restore() {
     retry 240 has_later_copy
     chroot --userspec=admin host6/root grep -Eq '^kes_backup_last_success_timestamp_seconds.* [1-9]' /var/cache/kes-backup/kes-backup.prom
 
-    follows guide/production.md '4. Set up the backup' 2
     follows operate/backup.md 'Copy the audit logs'
     # The search exits with 1 if an earlier job has killed a node, because that leaves a gap in its log.
     { kes audit search mnt/safe/audit-* || true; } >audit.txt
     grep -q 'create  *key-last' audit.txt
-    if ! follow guide/production.md '4. Set up the backup' 3; then
+    if ! follow guide/production.md '5. Copy the directories'; then
         grep -q "opens only with service 'bao'" last.log
         cp -a mnt host1/root/srv
         prints Opened on 1 kes backup --check /srv/mnt/backup --from /srv/mnt/safe/"$(cd mnt/safe && echo 2*)"/kes-cluster --config /etc/kes/config.yml

@@ -76,7 +76,7 @@ prints '^\{"plaintext":"aGVsbG8="\}$' follow_as_team '2. Test it with curl'
 
 step "the APIs of Vault and AWS"
 title='3. Turn on the APIs of Vault and AWS'
-rejects 'the AWS secret was not written' follow "$title" 1
+prints 'Then repeat this grant' follow "$title" 1
 prints 'created aws.env' follow "$title" 2
 block '4. Test it with hvac' python >with_hvac.py
 prints '^hello$' follow_as_team '4. Test it with hvac'

@@ -29,6 +29,7 @@ from processes import repeat, wait_for
 from store import assert_readable
 
 PRODUCTION = "guide/production.md"
+SIDECAR, BY_HAND = "deploy/sidecar.md", "Connect MinIO by hand"
 ENCRYPTION = "x-amz-server-side-encryption"
 KEY_ID = f"{ENCRYPTION}-aws-kms-key-id"
 
@@ -39,12 +40,12 @@ NEW_IN_A_COPY = ("etag", "last-modified", "LastModified", "x-amz-version-id", "e
 def commands(title: str, number: int = 0, page: str = "deploy/minio.md", language: str = "sh") -> str:
     """Returns the blocks of a section, or the one with that number. The hosts have no user `kes`, and another path for its files."""
     text = manual_pages.commands(page, title, number, language)
-    return re.sub(r"/etc/kes-access/\w+", f"{Path.cwd()}/host/access", text).replace(" -o kes -g kes", "")
+    return re.sub(r"/etc/kes-access/\w+", f"{Path.cwd()}/host/access", text).replace("sudo chown", "true")
 
 
 def sidecar_commands(title: str, number: int = 0) -> str:
     """Returns commands of the sidecar's page, for MinIO."""
-    return commands(title, number, "deploy/sidecar.md").replace("store", "minio")
+    return commands(title, number, SIDECAR).replace("store", "minio")
 
 
 class Site:
@@ -100,7 +101,7 @@ class Site:
 
     def set_rules(self, default_key: str, script: str = "") -> None:
         """Adds the rules. Then removes the rule of `no-rule`, which must reveal a server that runs without encryption."""
-        assert_readable(attempt(script or commands("6. Check the result", 1, PRODUCTION)).stdout)
+        assert_readable(attempt(script or commands("4. Check the result", 2, PRODUCTION)).stdout)
         shell("mc encrypt info store/no-rule; mc encrypt clear store/no-rule")
         for bucket in BUCKETS:
             rule = self.expected[Version(bucket, "", "encryption")]
@@ -118,11 +119,6 @@ class Site:
         unit = self.hosts.all[0].unit
         self.hosts.paste(script.replace("UNIT", unit))
         assert all(host.unit == unit for host in self.hosts.all), "the commands have started another unit"
-
-    def paste_on_all(self, script: str) -> None:
-        """Runs commands of the guide on all hosts at the same time. The guide calls the unit `minio`."""
-        script = re.sub(r"(?<= )minio\b", "UNIT", script)
-        self.paste("\n".join(host.command(script) for host in self.hosts.all))
 
     def go_back(self, endpoint: str) -> None:
         """Follows a way back to the former settings. A server on which the line in /etc/default/minio was forgotten must exit."""
@@ -151,9 +147,9 @@ class Site:
         assert not succeeds(f"kes key rm {default_key}"), "the default key is not protected"
 
 
-def new_settings(page: str = PRODUCTION, title: str = "On each MinIO host") -> tuple[str, str]:
-    """Returns the guide's line for /etc/default/minio, and its drop-in."""
-    return commands(title, page=page, language="properties"), commands(title, page=page, language="ini")
+def new_settings() -> tuple[str, str]:
+    """Returns the handbook's line for /etc/default/minio, and its drop-in."""
+    return commands(BY_HAND, page=SIDECAR, language="properties"), commands(BY_HAND, page=SIDECAR, language="ini")
 
 
 def starts_again(host: Host) -> bool:
@@ -172,7 +168,7 @@ def set_up() -> Site:
     """Connects a store that has never encrypted. `rigs/ansible/check.sh` runs the guide's commands that need ssh and Ansible."""
     site = Site()
     site.cluster = Cluster()
-    shell(commands("3. Create the key and grant access", page=PRODUCTION))
+    shell(commands(BY_HAND, page=SIDECAR))
     site.prepare_hosts()
     site.restart()
     site.check()
@@ -195,7 +191,7 @@ def from_static_key() -> Site:
     site.cluster = Cluster()
 
     page = "deploy/from-static-key.md"
-    shell(static_key + commands("Import the key", page=page) + commands("Switch MinIO", page=page))
+    shell(static_key + commands("Import the key", page=page) + commands("Switch MinIO", 1, page))
     site.prepare_hosts()
     site.restart()
     site.check()
@@ -210,10 +206,8 @@ def from_static_key() -> Site:
 
 
 def switch_from_kes(site: Site, old_kes: OldKes) -> None:
-    """Follows the part of step 3 of "Move in from MinIO KES" that changes MinIO's hosts."""
-    title = "3. Switch MinIO to the cluster"
-    site.hosts.paste_on_each(commands(title, 3, move.GUIDE))
-    site.hosts.configure(*new_settings(move.GUIDE, title))
+    """Changes MinIO's hosts by hand, instead of the playbook in step 3 of "Move in from MinIO KES"."""
+    site.prepare_hosts()
 
     print("   the checks reveal a restart that has kept the former variables", flush=True)
     starts = {host: host.minio.log.read_text().count("API: ") for host in site.hosts.all}
@@ -223,9 +217,8 @@ def switch_from_kes(site: Site, old_kes: OldKes) -> None:
     assert site.endpoints() == [KES_URL] * 4
     move.assert_uses(KES_URL)
 
-    site.paste_on_all(commands(title, 4, move.GUIDE))
+    site.restart()
     move.assert_uses(SIDECAR_URL)
-    assert site.endpoints() == [SIDECAR_URL] * 4
     old_kes.stop()
 
 
@@ -483,13 +476,12 @@ def restore(site: Site) -> None:
         return re.sub(r"/mnt/safe/[0-9-]+", "kept", text).replace("/mnt/backup", "backup")
 
     # The blocks that are left out need hosts with Ansible. `rigs/ansible/check.sh` runs them.
-    site.paste_on_all(block("1. Stop the old cluster and its clients"))
+    site.paste("\n".join(host.command("sudo systemctl stop UNIT kes-sidecar@minio") for host in site.hosts.all))
     shell(block("3. Write the files of the nodes"))
     site.cluster.boot()
     shell("kes cluster snapshot restore backup\n" + block("5. Check keys and access"))
     shell(commands("After a repair, restart MinIO", 1))
-    site.paste_on_all(block("6. Start MinIO", 1))
-    assert_readable(attempt(block("6. Start MinIO", 2)).stdout)
+    site.restart()
     assert_readable(attempt(commands("After a repair, restart MinIO", 2)).stdout)
 
 

@@ -18,9 +18,9 @@ done
 export MC_CONFIG_DIR=$work/mc PATH=$work/bin:$PATH
 
 # Runs the commands of a section in this shell.
-follow() { # PAGE TITLE
+follow() { # PAGE TITLE [NUMBER]
     local code
-    code=$(commands "$root/src/docs/$1" "$2")
+    code=$(commands "$root/src/docs/$1" "$2" sh "${3:-0}")
     eval "$code"
 }
 
@@ -72,14 +72,14 @@ encrypt_a_bucket() {
     [ "$(mc cat store/bucket/hello)" = hello ]
 }
 
-# Does step 5 of the guide without systemd. `rigs/ansible/guide.sh` follows that step on hosts.
+# Gives MinIO the handbook's settings without systemd. `rigs/ansible` has the playbook that does this on hosts.
 connect_minio() {
-    local page=$root/src/docs/guide/production.md
+    local page=$root/src/docs/deploy/sidecar.md
     [ -e sidecar.log ] || { kes sidecar minio-access >sidecar.log 2>&1 & }
     until grep -qs 'up and running' sidecar.log; do sleep 0.1; done
 
-    commands "$page" "On each MinIO host" properties >service.env
-    commands "$page" "On each MinIO host" ini | sed -n 's/^Environment=//p' >>service.env
+    commands "$page" "Connect MinIO by hand" properties >service.env
+    commands "$page" "Connect MinIO by hand" ini | sed -n 's/^Environment=//p' >>service.env
     sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >>service.env
     export MINIO_CONFIG_ENV_FILE=service.env
 }
@@ -110,11 +110,11 @@ check_production() { # DEFAULT_KEY
 
 set_up_for_production() {
     start_cluster
-    follow guide/production.md "3. Create the key and grant access"
+    follow deploy/sidecar.md "Connect MinIO by hand"
     connect_minio
     start_store
     create_buckets
-    follow guide/production.md "6. Check the result"
+    follow guide/production.md "4. Check the result"
     check_production minio-default
 }
 
@@ -133,7 +133,7 @@ use_static_key() {
     export MINIO_KMS_SECRET_KEY=$static_key
 }
 switch_minio() {
-    follow deploy/from-static-key.md "Switch MinIO"
+    follow deploy/from-static-key.md "Switch MinIO" 1
     unset MINIO_KMS_SECRET_KEY
     connect_minio
 }
@@ -178,7 +178,7 @@ move_a_static_key() {
     reads alice:alice-secret old
     write new
     create_buckets
-    follow guide/production.md "6. Check the result"
+    follow guide/production.md "4. Check the result"
     check_production my.key
     stop_store
     echo "-- the way back"
@@ -207,7 +207,7 @@ move_a_static_key() {
 start_before_the_import() {
     name=static-key
     prepare_static_key "$name"
-    if follow deploy/from-static-key.md "Switch MinIO" 2>refusal; then false; fi
+    if follow deploy/from-static-key.md "Switch MinIO" 1 2>refusal; then false; fi
     grep 'kes key import' refusal
     kes key create "$name"
     switch_minio

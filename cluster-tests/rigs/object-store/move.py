@@ -28,6 +28,7 @@ AT_KES = f"export KES_SERVER={KES_URL} KES_CA_FILE=old.crt KES_API_KEY=$(cat old
 def with_test_names(text: str) -> str:
     """Returns commands of the manual with the addresses and paths of this test, and with a reload instead of the playbook."""
     text = re.sub(r"node(\d)\.example\.org", r"10.77.0.\1", text)
+    text = re.sub(r" --backup .*\n.*--store .*", "", text)
     text = re.sub(r"ansible-playbook .*", "kes reload", text)
     return text.replace("https://vault.example.org:8200", VAULT_URL).replace("/etc/kes-access/minio", "$PWD/minio-access")
 
@@ -70,7 +71,7 @@ def compare_with_kes() -> None:
 
 def assert_uses(endpoint: str) -> str:
     """Runs the check after MinIO's restart, which must name this key server. Returns its output."""
-    diagnosis = attempt(block("mc ready store")).stdout
+    diagnosis = attempt("mc ready store\n" + block("kes diagnose --store store\n")).stdout
     assert_readable(diagnosis)
     assert re.findall("MinIO uses the key server at (.*)", diagnosis) == [endpoint], diagnosis
     return diagnosis
@@ -98,12 +99,13 @@ def migrate_back() -> None:
 def disconnect(vault: Service | None) -> None:
     """Follows step 5. With `vault`, that service is gone before the checks."""
     shell("kes cluster status --wait; sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node*/config.yml")
-    deploy, grant, check = manual_pages.commands(GUIDE, "5. Disconnect Vault").splitlines()
+    deploy, check = manual_pages.commands(GUIDE, "5. Disconnect Vault", 1).splitlines()
     shell(with_test_names(deploy))
     if vault:
         vault.kill()
 
-    shell(grant)
+    # The playbook repeats the grant.
+    shell("kes access grant minio")
     diagnosis = attempt(check).stdout
     assert_readable(diagnosis)
     assert "not protected" not in diagnosis and not succeeds("kes key rm --yes minio-key"), "the default key is not protected"

@@ -171,9 +171,9 @@ beside() {
 
     step "the documented sidecar works, and the first start stops"
     rm -rf minio-access
-    bash -e <(commands "$docs/guide/production.md" "3. Create the key and grant access") >/dev/null
+    bash -e <(commands "$docs/deploy/sidecar.md" "Connect MinIO by hand") >/dev/null
     cp -R minio-access "$disk/root"
-    keeps_service follow guide/from-minio-kes.md "3. Switch MinIO to the cluster" sh 3
+    keeps_service run < <(commands "$docs/deploy/sidecar.md" "Start the sidecar" | sed s/store/minio/g)
     retry 60 as_minio key dek minio-default
     keeps_service rejects '/etc/kes/config.yml' first_start
 

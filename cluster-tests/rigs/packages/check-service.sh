@@ -44,8 +44,8 @@ check() {
     journalctl -u kes | grep -iE 'denied|not permitted|read-only' && fail "the sandbox is in its way"
 
     step "the documented sidecar"
-    commands production.md "3. Create the key and grant access" >sidecar.sh
-    commands from-minio-kes.md "3. Switch MinIO to the cluster" sh 3 >>sidecar.sh
+    commands sidecar.md "Connect MinIO by hand" >sidecar.sh
+    commands sidecar.md "Start the sidecar" | sed s/store/minio/g >>sidecar.sh
     bash -euxo pipefail sidecar.sh
     retry 10 as_minio key dek minio-default
     sidecar=$(systemctl show -P MainPID kes-sidecar@minio)

@@ -46,7 +46,7 @@ step "a minimal Debian with systemd"
 root=$work/debian
 create_debian "$root" rpm
 cp "$dist"/*"$(dpkg --print-architecture)".deb "$dist"/*"$(uname -m)".rpm $here/check-service.sh \
-    src/docs/start/installation.md src/docs/guide/{production,from-minio-kes}.md "$root/release"
+    src/docs/start/installation.md src/docs/deploy/sidecar.md "$root/release"
 run_in_debian "$root" /release/check-service.sh
 
 step "the service after a power failure"

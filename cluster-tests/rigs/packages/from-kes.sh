@@ -8,18 +8,16 @@ cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/common/manual-blocks.sh
 . cluster-tests/rigs/ansible/hosts.sh
 . "$root/cluster-tests/rigs/ansible/follow.sh"
+. "$root/cluster-tests/rigs/ansible/minio.sh"
 : "${KES_ISOLATED:?}"
 page=guide/from-minio-kes.md package=keswick.deb switch='3. Switch MinIO to the cluster'
-minio=$2 minio_disk=host21/root
+minio=$2 had_rule=1
 ln -s "$1" bin/kes
 ln -s "$3" bin/mc
 ln -s "$4" bin/vault
 pack "$1" $package
 dpkg-deb --extract $package unpacked
 
-shows() { grep -Eq -- "$1" last.log || fail "the output lacks '$1': $(tail -n 30 last.log)"; }
-upload() { echo "confidential $1" | mc pipe --quiet "store/invoices/$1"; }
-reads() { for name; do prints "confidential $name" mc cat "store/invoices/$name"; done; }
 at_old_kes() { KES_SERVER=https://10.77.0.1:7373 KES_CA_FILE=old.crt KES_API_KEY=$(cat old-admin.apikey) "$@"; }
 
 start_vault() {
@@ -50,28 +48,9 @@ END
 }
 
 start_minio() {
-    boot 21
-    ip -n host21 link set lo up
-    install "$minio" $minio_disk/usr/local/bin/minio
-    install -m 0644 old.crt $package $minio_disk/srv
-    on 21 dpkg --install /srv/$package >/dev/null
-    printf '%s\n' MINIO_{UPDATE,BROWSER,CALLHOME_ENABLE}=off MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password \
-        MINIO_KMS_KES_{ENDPOINT=https://10.77.0.1:7373,CAPATH=/srv/old.crt,KEY_NAME=minio-key,"API_KEY=$(cat old-minio.apikey)"} \
-        MINIO_KMS_AUTO_ENCRYPTION=on >$minio_disk/etc/default/minio
-    cat >$minio_disk/usr/lib/systemd/system/minio.service <<'END'
-[Service]
-User=minio-user
-StateDirectory=minio
-EnvironmentFile=/etc/default/minio
-ExecStart=/usr/local/bin/minio server /var/lib/minio/disk
-END
-    on 21 useradd --system --home-dir /var/lib/minio minio-user
-    on 21 systemctl daemon-reload
-    on 21 systemctl start minio
-
-    export MC_HOST_store=http://admin:test-password@10.77.0.121:9000
-    retry 120 mc mb --ignore-existing store/invoices
-    retry 60 upload old
+    start_minio_hosts MINIO_KMS_AUTO_ENCRYPTION=on \
+        MINIO_KMS_KES_{ENDPOINT=https://10.77.0.1:7373,CAPATH=/srv/old.crt,KEY_NAME=minio-key,"API_KEY=$(cat old-minio.apikey)"}
+    start_client
     prints 'SSE-KMS.*minio-key' mc stat store/invoices/old
 }
 
@@ -89,18 +68,15 @@ connection() {
     follows $page "$switch" 1
     shows 'invoices: the bucket now has the encryption rule'
     follows $page "$switch" 2
-    cp -R minio-access $minio_disk/home/admin
-    on 21 chown -R admin /home/admin/minio-access
-    host=21 follows $page "$switch" 3
 
-    sed -i 's/^MINIO_KMS_KES_/#&/' $minio_disk/etc/default/minio
-    blocks $page "$switch" properties >>$minio_disk/etc/default/minio
-    mkdir $minio_disk/etc/systemd/system/minio.service.d
-    blocks $page "$switch" ini >$minio_disk/etc/systemd/system/minio.service.d/override.conf
-    on 21 systemctl daemon-reload
-    host=21 follows $page "$switch" 4
+    step "without a data key of KES, and with one that the cluster does not decrypt"
+    stops_with 'MinIO uses another KES' deploy -e kes_package=$package -e kes_restart_store=true
+    kes key create other && kes key dek other >other.json && kes key rm --yes other
+    stops_with 'does not decrypt' deploy -e kes_package=$package -e kes_restart_store=true -e kes_old_data_key=other.json
+    [ ! -e host21/root/usr/bin/kes ] || fail "a refused run has changed a host"
 
-    follows $page "$switch" 5
+    follows $page "$switch" 3
+    follows $page "$switch" 4
     shows 'MinIO uses the key server at https://127.0.0.1:7370'
     kill "$old_kes"
     upload switched
@@ -116,21 +92,20 @@ migration() {
 
     kes cluster status --wait
     sed -i '/^  migrate: true/d; /^keystore:/,$d' kes-cluster/node?/config.yml
-    follows $page '5. Disconnect Vault'
+    follows $page '5. Disconnect Vault' 1
     shows '^No problems found'
 
     # Restart all programs without Vault, so that no key comes from a cache.
     kill "$vault"
     for number in 1 2 3; do on $number systemctl restart kes; done
     kes cluster status --wait
-    on 21 systemctl restart kes-sidecar@minio minio
-    retry 120 upload moved
-    reads old switched moved
+    for number in "${minio_hosts[@]}"; do on "$number" systemctl restart --no-block kes-sidecar@minio minio; done
+    check_minio
+    reads switched
 }
 
 backup() {
-    has_the_key() { follow "$page" '6. Set up the backup' 3 && grep -Eq '^  Keys +1$' last.log; }
-    follows $page '6. Set up the backup' 1 2
+    has_the_key() { follow "$page" '5. Disconnect Vault' 2 && grep -Eq '^  Keys +1$' last.log; }
     retry 240 has_the_key || fail "the backup lacks the key: $(cat last.log)"
 }
 

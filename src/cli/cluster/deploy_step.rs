@@ -9,7 +9,7 @@ use keswick_base::text::user_input;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::playbook::nodes::Nodes;
 use keswick_deployment::playbook::steps::Steps;
-use keswick_deployment::playbook::{plan, restore};
+use keswick_deployment::playbook::{plan, restore, services};
 use zeroize::Zeroizing;
 
 use super::args::{DeployStepArgs, Step};
@@ -56,6 +56,9 @@ pub(super) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
     let output = Output::detect();
     match args.step {
         Step::Plan => output.print_json(&plan::run(&nodes, &read_request()?).await?, false),
+        Step::PlanServices => {
+            output.print_json(&services::run(&steps, &read_request()?).await?, false)
+        }
         Step::Reload => output.print(steps.reload(node?).await?),
         Step::CheckOthers => Ok(steps.check_others(node?).await?),
         Step::CheckRestart => output.print(steps.check_restart(node?).await?),

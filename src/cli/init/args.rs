@@ -14,7 +14,9 @@ use keswick_deployment::directory::layout::PORT_MAX;
                   Examples:\n    $ kes init\n    $ kes init --nodes 3 trial\n    \
                   $ kes init --from kes-cluster restored\n    \
                   $ kes init --hosts node1.example.org,node2.example.org,node3.example.org \
-                  production"
+                  production\n    \
+                  $ kes init --hosts kms1,kms2,kms3 --backup backup1 --store minio1,minio2 \
+                  with-minio"
 )]
 pub(crate) struct InitArgs {
     /// Number of nodes that run on this machine, and accept only local clients; 1 by default
@@ -23,6 +25,16 @@ pub(crate) struct InitArgs {
     /// Comma-separated names or IP addresses of machines that each run one node as a service
     #[arg(long, value_name = "HOSTS", conflicts_with = "nodes")]
     pub(crate) hosts: Vec<String>,
+    /// Machine on which the playbook sets up the backup job; it must not be a node
+    #[arg(long, value_name = "HOST", conflicts_with = "nodes")]
+    pub(crate) backup: Vec<String>,
+    /// Comma-separated names of all hosts of a MinIO, which the playbook connects to the cluster
+    #[arg(long, value_name = "HOSTS", requires = "backup")]
+    pub(crate) store: Vec<String>,
+    /// Also offer the API of Vault transit (vault) or AWS KMS (aws); separate both by a comma
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ["vault", "aws"])]
+    #[arg(conflicts_with_all = ["from", "snapshot"])]
+    pub(crate) api: Vec<String>,
     /// Port for clients, 7373 by default. The next port is for other nodes; each further local node
     /// adds 10
     #[arg(

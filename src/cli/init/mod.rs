@@ -4,6 +4,7 @@ pub(crate) mod args;
 
 use keswick_deployment::directory::DEFAULT_DIRECTORY;
 use keswick_deployment::directory::layout::Layout;
+use keswick_deployment::grant::other_apis::Api;
 use keswick_deployment::init::{self, Request};
 
 use self::args::InitArgs;
@@ -56,5 +57,12 @@ fn request(args: &InitArgs) -> Result<Request<'_>, Failure> {
         from: args.from.as_deref(),
         snapshot: args.snapshot.as_deref(),
         root_key: args.root_key.as_deref(),
+        backup: &args.backup,
+        store: &args.store,
+        apis: args
+            .api
+            .iter()
+            .filter_map(|name| Api::named(name))
+            .collect(),
     })
 }

@@ -33,7 +33,6 @@ use crate::directory::node_config::NodeConfig;
 use crate::directory::refused;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::init::instructions::{CLEANUP_ADVICE, HOST_PREPARATION, start_command};
 use crate::init::root_key_report;
 use crate::notice::{warn_all, with_warnings};
 use crate::unchecked::Notice;
@@ -361,40 +360,45 @@ fn warn_if_site_is_unknown(member: &MemberStatus, nodes: &[NodeConfig], notify: 
 /// Returns how to start `node`. `directory` is quoted for a shell.
 fn start_instructions(node: &PlannedNode, directory: &str, files_only: bool) -> String {
     let name = &node.name;
-    let command = start_command(node, directory);
-    let mut steps = if is_service(node) {
-        format!("Unless the node runs, {HOST_PREPARATION}:\n\n{command}\n{CLEANUP_ADVICE}")
+    let steps = if is_service(node) {
+        let (place, rest) = if files_only {
+            ("", client_steps(node, directory))
+        } else {
+            (" in another terminal", String::new())
+        };
+        format!(
+            "Install and add the node{place}:\n\n    {} -e kes_package=FILE\n\n{rest}",
+            deploy_command(directory)
+        )
     } else {
-        format!("Start the node, unless it runs:\n\n{command}\n")
+        let rest = if files_only {
+            "Then repeat this command without '--files-only'.\n"
+        } else {
+            ""
+        };
+        let command = node.start_command(directory);
+        format!("Start the node, unless it runs:\n\n{command}\n{rest}")
     };
-
-    if files_only {
-        steps += "Then repeat this command without '--files-only'.\n";
-    }
-    if files_only && is_service(node) {
-        steps = format!(
-            "Install and add the node with Ansible:\n\n    {} -e kes_package=FILE\n\n\
-             {}\nOr do it by hand.\n{steps}",
-            deploy_command(directory),
-            client_steps(directory)
-        );
-    }
     format!("The files of {name} are in {directory}/{name}. {steps}")
 }
 
 /// Returns the steps that follow each addition. `directory` is quoted for a shell.
-fn client_steps(directory: &str) -> String {
+fn client_steps(node: &PlannedNode, directory: &str) -> String {
+    let application = if is_service(node) {
+        "an application that the playbook does not install"
+    } else {
+        "an application"
+    };
     format!(
         "To use it too, load the new list of servers: . {directory}/admin.env\n\
-         To give an application that list, repeat 'kes access grant APPLICATION', and restart \
-         it.\n\
+         To give {application} that list, repeat 'kes access grant APPLICATION', and restart it.\n\
          Copy {directory} to a safe place again.\n"
     )
 }
 
 /// Returns what remains to be done after `node` has joined. `directory` is quoted for a shell.
 fn next_steps(node: &PlannedNode, directory: &str, clients_need_certificate: bool) -> String {
-    let mut text = format!("Added {}. {}", node.name, client_steps(directory));
+    let mut text = format!("Added {}. {}", node.name, client_steps(node, directory));
     if clients_need_certificate {
         text +=
             &format!("Clients reject the node until they have the new {SERVER_CERTIFICATES}.\n");

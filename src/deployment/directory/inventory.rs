@@ -11,6 +11,7 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::quote;
 use keswick_config::edit::{self, EditError};
 
+use super::layout::PlannedNode;
 use super::node_config::NodeConfig;
 use crate::DeploymentError;
 
@@ -25,6 +26,12 @@ const HOSTS: [&str; 2] = ["kes", "hosts"];
 
 const HEADER: &str = "# Hosts for the playbooks. 'kes cluster add' and 'remove' keep what you add, \
                       such as 'ansible_user'.\nkes:\n  hosts:\n";
+
+/// Name of the group with the hosts of the backup job.
+pub(crate) const BACKUP_GROUP: &str = "kes_backup";
+
+/// Name of the group with MinIO's hosts.
+pub(crate) const STORE_GROUP: &str = "kes_store";
 
 /// The change of the members for which the inventory is updated.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,6 +54,66 @@ pub fn deploy_command(directory: &str) -> String {
 /// `directory`.
 pub fn playbook_command(directory: &str, name: &str) -> String {
     format!("ansible-playbook -i {directory}/{INVENTORY_FILE} {PLAYBOOKS}/{name}.yml")
+}
+
+/// Returns whether `directory` has a readable inventory with `group`.
+pub fn has_group(directory: &Path, group: &str) -> bool {
+    let text = files::read_text(&directory.join(INVENTORY_FILE)).unwrap_or_default();
+    edit::keys(text.expose(), &[]).is_ok_and(|groups| groups.iter().any(|name| name == group))
+}
+
+/// Returns an inventory with the `nodes`, followed by the other groups of the `former` inventory.
+pub(crate) fn with_nodes(
+    nodes: &[PlannedNode],
+    former: Option<&SecretString>,
+) -> Result<SecretString, DeploymentError> {
+    let entries = nodes
+        .iter()
+        .map(|node| entry("    ", &node.name, &node.host));
+    let mut parts = vec![SecretString::new(
+        HEADER.to_owned() + &entries.collect::<String>(),
+    )];
+    if let Some(former) = former {
+        let other_groups = without_group(former, HOSTS[0])?;
+        // The comments and a start of the document would stand between the groups.
+        let lines = other_groups.expose().split_inclusive('\n');
+        let lines = lines.filter(|line| !line.starts_with(['#', '-']));
+        parts.push(SecretString::new(lines.collect()));
+    }
+    Ok(SecretString::new(
+        parts.iter().map(SecretString::expose).collect(),
+    ))
+}
+
+/// Returns the inventory `text` in which `group` has the `hosts`. Without hosts, nothing changes.
+pub(crate) fn with_group(
+    text: SecretString,
+    group: &str,
+    hosts: &[&str],
+) -> Result<SecretString, DeploymentError> {
+    if hosts.is_empty() {
+        return Ok(text);
+    }
+    let entries = hosts.iter().map(|host| format!("    {}:\n", quote(host)));
+    Ok(SecretString::new(format!(
+        "{}\n{group}:\n  hosts:\n{}",
+        without_group(&text, group)?.expose().trim_end(),
+        entries.collect::<String>()
+    )))
+}
+
+fn without_group(text: &SecretString, group: &str) -> Result<SecretString, DeploymentError> {
+    const MARKER: &str = "#dropped# ";
+
+    let invalid = |error| DeploymentError::Refused(format!("{INVENTORY_FILE}: {error}"));
+    if edit::keys(text.expose(), &[]).map_err(invalid)? == [group] {
+        return Ok(SecretString::default());
+    }
+    let marked = edit::comment_out(text.expose(), &[], group, MARKER).map_err(invalid)?;
+    let lines = marked.expose().split_inclusive('\n');
+    Ok(SecretString::new(
+        lines.filter(|line| !line.starts_with(MARKER)).collect(),
+    ))
 }
 
 /// Gives each node of `directory` an entry in the inventory, and turns the entry of the `removed`

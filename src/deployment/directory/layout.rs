@@ -110,28 +110,62 @@ fn plan_with_port(
 
 /// Returns one node for each host of `layout`, all with the same `port`.
 fn plan_services(layout: &Layout<'_>, port: u16) -> Result<Vec<PlannedNode>, String> {
-    let mut seen = HashSet::new();
-    let hosts = layout
-        .hosts
-        .iter()
-        .flat_map(|list| user_input::split_list(list));
+    let nodes = parse_hosts(layout.hosts)?.into_iter().zip(1..);
+    let nodes = nodes.map(|(host, number)| PlannedNode {
+        name: format!("node{number}"),
+        host: host.to_owned(),
+        port,
+        home: None,
+    });
+    Ok(nodes.collect())
+}
 
+/// Returns the hosts in the comma-separated `lists`, or the message of a usage error.
+fn parse_hosts(lists: &[String]) -> Result<Vec<&str>, String> {
+    let mut seen = HashSet::new();
+    let hosts = lists.iter().flat_map(|list| user_input::split_list(list));
     hosts
-        .zip(1..)
-        .map(|(host, number)| {
+        .map(|host| {
             check_host(host)?;
             if !seen.insert(host.to_ascii_lowercase()) {
                 return Err(format!("host {} is specified twice", quote(host)));
             }
-
-            Ok(PlannedNode {
-                name: format!("node{number}"),
-                host: host.to_owned(),
-                port,
-                home: None,
-            })
+            Ok(host)
         })
         .collect()
+}
+
+/// Returns the hosts in the `lists` of `--backup` or `--store`, or the message of a usage error.
+pub(crate) fn service_hosts<'a>(
+    lists: &'a [String],
+    nodes: &[PlannedNode],
+    may_be_node: bool,
+) -> Result<Vec<&'a str>, String> {
+    let hosts = parse_hosts(lists)?;
+    if hosts.is_empty() && !lists.is_empty() {
+        return Err("no host specified".to_owned());
+    }
+
+    for (host, node) in hosts
+        .iter()
+        .flat_map(|host| nodes.iter().map(move |node| (host, node)))
+    {
+        let is_node = node.host.eq_ignore_ascii_case(host);
+        if is_node && !may_be_node {
+            return Err(format!(
+                "the backup host {} must not be a node",
+                quote(host)
+            ));
+        }
+        if node.name == *host && !is_node {
+            return Err(format!(
+                "the inventory has the name {} for the node on {}; use the host's full name",
+                quote(host),
+                node.host
+            ));
+        }
+    }
+    Ok(hosts)
 }
 
 /// Returns the message of a usage error unless `host` is a host name or an IP address.
@@ -159,6 +193,14 @@ impl PlannedNode {
         } else {
             format!("{}:{port}", self.host)
         }
+    }
+
+    /// Returns the indented command that starts a local node. `directory` is quoted for a shell.
+    pub(crate) fn start_command(&self, directory: &str) -> String {
+        format!(
+            "    kes server --config {directory}/{}/config.yml\n",
+            self.name
+        )
     }
 
     /// Returns the path of the node's audit log.

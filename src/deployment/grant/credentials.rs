@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::files::{self, replace_or_create};
+use keswick_base::os::output_file::PUBLIC;
 use keswick_base::os::system;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::{Shell, shell_word};
@@ -45,6 +46,7 @@ pub const API_KEY_FILE: &str = "apikey";
 const TRUST_ORIGIN: &str = "they are those of KES_CA_FILE, or else those of the system";
 
 /// The result of writing the files of an identity.
+#[derive(Default)]
 pub struct Written {
     /// How the files differ from the former or inherited ones.
     pub changes: Vec<String>,
@@ -293,6 +295,12 @@ impl Credentials {
         }
         if let Some(sidecar) = &self.sidecar {
             changes.extend(self.write_sidecar(sidecar, direct)?);
+        }
+
+        // The application may run as another user than its sidecar.
+        for name in ["client.crt", SERVER_CERTIFICATES, sidecar::CERTIFICATE_FILE] {
+            // Ignore the error: the file is optional, and some file systems have no modes.
+            let _ = system::set_mode(&self.directory.join(name), PUBLIC);
         }
         Ok(changes)
     }

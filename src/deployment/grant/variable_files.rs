@@ -31,14 +31,14 @@ use crate::environment_file::{
 use crate::written_environment::{Assignment, WrittenEnvironment};
 
 pub(super) const SHELL_FILE: &str = "env";
-pub(super) const SERVICE_FILE: &str = "service.env";
+pub(crate) const SERVICE_FILE: &str = "service.env";
 const TENANT_FILE: &str = "tenant.env";
 
 /// Variable that keeps the value of `--service-dir` for a repeated command.
-pub(super) const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
+pub(crate) const DIRECTORY_VARIABLE: &str = "KES_SERVICE_DIR";
 
 /// Variable that keeps the value of `--endpoints` for a repeated command.
-pub(super) const ENDPOINTS_VARIABLE: &str = "KES_SERVICE_ENDPOINTS";
+pub(crate) const ENDPOINTS_VARIABLE: &str = "KES_SERVICE_ENDPOINTS";
 
 /// Variable that keeps the values of `--api` for a repeated command.
 const APIS_VARIABLE: &str = "KES_SERVICE_APIS";

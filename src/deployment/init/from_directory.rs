@@ -116,12 +116,11 @@ pub(super) fn prepare(
         .extend(running_node_warning(&former_nodes));
     new_directory.check_kept_files(&configs, root_key.is_some());
     new_directory.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
-    // The kept Ansible inventory is valid only for the same nodes at the same addresses.
-    if !has_moved && files::exists(&kept_directory.join(INVENTORY_FILE))? {
-        new_directory.files.insert(
-            INVENTORY_FILE.into(),
-            files::read(&kept_directory.join(INVENTORY_FILE))?,
-        );
+    let kept_inventory = kept_directory.join(INVENTORY_FILE);
+    let kept_inventory = files::exists(&kept_inventory)?.then(|| files::read_text(&kept_inventory));
+    if let Some(text) = args.inventory(&nodes, kept_inventory.transpose()?, has_moved)? {
+        let content = SecretBytes::new(text.expose().into());
+        new_directory.files.insert(INVENTORY_FILE.into(), content);
     }
     let snapshot = new_directory.write(Path::new(directory), &nodes)?;
 

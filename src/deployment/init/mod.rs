@@ -5,7 +5,7 @@
 //! empty, and then gets the snapshot of a lost cluster.
 
 mod from_directory;
-pub(crate) mod instructions;
+mod instructions;
 pub(crate) mod root_key_report;
 mod snapshot;
 #[cfg(test)]
@@ -18,6 +18,7 @@ use keswick_base::os::output_file::PUBLIC;
 use keswick_base::os::system;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
+use keswick_config::edit;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;
 use keswick_crypto::tls::pem;
@@ -32,14 +33,15 @@ use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
     new_key_pair,
 };
-use crate::directory::inventory;
+use crate::directory::inventory::{self, BACKUP_GROUP, INVENTORY_FILE, STORE_GROUP};
 use crate::directory::layout::{Layout, PlannedNode};
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE, CONFIG_FILE, ROOT_KEY_FILE, layout};
 use crate::environment_file::{
     EnvironmentFile, SERVER_CERTIFICATES, VariableSet, absolute_directory, with_optional_key,
 };
-use crate::notice::{warn_all, with_warnings};
+use crate::grant::other_apis::Api;
+use crate::notice::with_warnings;
 use crate::unchecked::Notice;
 
 /// End of the instructions for a directory that reuses a
@@ -66,6 +68,42 @@ pub struct Request<'a> {
     pub snapshot: Option<&'a Path>,
     /// File with the root key that the nodes get.
     pub root_key: Option<&'a Path>,
+    /// Comma-separated lists of the hosts that run the backup job.
+    pub backup: &'a [String],
+    /// Comma-separated lists of MinIO's hosts.
+    pub store: &'a [String],
+    /// The APIs that a new cluster offers beside the KES API.
+    pub apis: Vec<Api>,
+}
+
+impl Request<'_> {
+    /// Returns the inventory with the `nodes`, or `None` if they run on this machine. `kept` is the
+    /// inventory of a former cluster, and `has_moved` says whether that had other nodes.
+    fn inventory(
+        &self,
+        nodes: &[PlannedNode],
+        kept: Option<SecretString>,
+        has_moved: bool,
+    ) -> Result<Option<SecretString>, DeploymentError> {
+        let usage = |message| DeploymentError::usage(COMMAND, message);
+        let backup =
+            layout::service_hosts(self.backup, nodes, /* may_be_node */ false).map_err(usage)?;
+        let store =
+            layout::service_hosts(self.store, nodes, /* may_be_node */ true).map_err(usage)?;
+        if nodes[0].home.is_some() {
+            if backup.is_empty() {
+                return Ok(None);
+            }
+            return Err(usage("'--backup' needs '--hosts'".to_owned()));
+        }
+
+        let text = match kept {
+            Some(kept) if !has_moved => kept,
+            kept => inventory::with_nodes(nodes, kept.as_ref())?,
+        };
+        let text = inventory::with_group(text, BACKUP_GROUP, &backup)?;
+        inventory::with_group(text, STORE_GROUP, &store).map(Some)
+    }
 }
 
 /// Writes the files, and returns the instructions for the user. With a snapshot, it must be called
@@ -118,7 +156,11 @@ pub fn run(args: &Request<'_>, notify: fn(Notice)) -> Result<String, DeploymentE
             &generate_root_key()?,
             notify,
         )?;
-        return Ok(instructions(&nodes, &quoted_directory));
+        return Ok(instructions(
+            &nodes,
+            &quoted_directory,
+            !args.store.is_empty(),
+        ));
     };
 
     let text = if let Some(snapshot_path) = args.snapshot {
@@ -134,7 +176,7 @@ pub fn run(args: &Request<'_>, notify: fn(Notice)) -> Result<String, DeploymentE
         restore_instructions(&prepared, &quoted_directory, /* has_given_key */ true)
     } else {
         write_directory(args, &root, directory, &nodes, &root_key, notify)?;
-        instructions(&nodes, &quoted_directory)
+        instructions(&nodes, &quoted_directory, !args.store.is_empty())
     };
     Ok(text + NEW_CREDENTIALS_NOTE)
 }
@@ -184,17 +226,9 @@ fn write_directory(
 ) -> Result<(), DeploymentError> {
     files::create_tree(
         &directories(root, nodes),
-        &generate(
-            nodes,
-            directory,
-            root_key,
-            args.audit.unwrap_or(true),
-            notify,
-        )?,
+        &generate(args, nodes, directory, root_key, notify)?,
     )?;
     make_certificates_public(root);
-    // Write the inventory, which lists the hosts for Ansible.
-    warn_all(notify, inventory::update(root, None));
 
     root_key_report::report(&NodeConfig::read_all(root)?, notify);
     Ok(())
@@ -224,10 +258,10 @@ fn make_certificates_public(root: &Path) {
 
 /// Returns the path and content of each file.
 fn generate(
+    args: &Request<'_>,
     nodes: &[PlannedNode],
     directory: &str,
     root_key: &SecretString,
-    has_audit: bool,
     notify: fn(Notice),
 ) -> Result<Vec<(PathBuf, SecretString)>, DeploymentError> {
     let admin = ApiKey::generate()?;
@@ -246,10 +280,13 @@ fn generate(
         let (key, chain) = with_warnings(notify, |warnings| {
             new_key_pair(Some(&authority), &names_for(&node.host), warnings)
         })?;
-        add(
-            &format!("{name}/{CONFIG_FILE}"),
-            &node.config(nodes, &admin.identity(), has_audit),
-        );
+        let has_audit = args.audit.unwrap_or(true);
+        let mut config = SecretString::new(node.config(nodes, &admin.identity(), has_audit));
+        for api in &args.apis {
+            config = edit::enable(config.expose(), api.section())
+                .map_err(|error| DeploymentError::Refused(error.to_string()))?;
+        }
+        add(&format!("{name}/{CONFIG_FILE}"), config.expose());
         add(&format!("{name}/{ROOT_KEY_FILE}"), root_key.expose());
         add(&format!("{name}/{KEY_FILE}"), key.expose());
         add(
@@ -265,6 +302,9 @@ fn generate(
     );
     add(ADMIN_KEY_FILE, api_key_line(&admin).expose());
     add(ADMIN_ENVIRONMENT, &admin_environment(nodes, directory));
+    if let Some(inventory) = args.inventory(nodes, None, /* has_moved */ true)? {
+        add(INVENTORY_FILE, inventory.expose());
+    }
     Ok(files)
 }
 

@@ -26,6 +26,9 @@ fn init_with(
         from,
         snapshot: None,
         root_key,
+        backup: &[],
+        store: &[],
+        apis: Vec::new(),
     };
     run(&request, drop).map_err(|error| error.to_string())
 }
@@ -179,4 +182,80 @@ keys:
         restore("third", "d").is_err_and(|error| error.contains("--root-key"))
             && !path("third").exists()
     );
+}
+
+fn init_with_groups(
+    directory: &Path,
+    groups: [&str; 3],
+    from: Option<&Path>,
+) -> Result<String, String> {
+    let [hosts, backup, store] =
+        groups.map(|list| Vec::from_iter((!list.is_empty()).then(|| list.to_owned())));
+    let request = Request {
+        directory: directory.to_str().expect("UTF-8"),
+        layout: Layout {
+            nodes: None,
+            hosts: &hosts,
+            port: None,
+        },
+        audit: None,
+        from,
+        snapshot: None,
+        root_key: None,
+        backup: &backup,
+        store: &store,
+        apis: Vec::new(),
+    };
+    run(&request, drop).map_err(|error| error.to_string())?;
+    Ok(fs::read_to_string(directory.join(INVENTORY_FILE)).expect("an inventory"))
+}
+
+#[test]
+fn a_restore_keeps_the_groups_that_it_does_not_replace() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let first = directory.path().join("first");
+    let written = init_with_groups(&first, ["a.invalid", "b", "m1, m2"], None).expect("files");
+    let edited = format!("---\n{written}all:\n  vars:\n    ansible_user: ops\n");
+    fs::write(first.join(INVENTORY_FILE), edited).expect("a file");
+
+    for (name, groups, expected) in [
+        ("same", ["", "", ""], ["a.invalid", "b", "m1 m2"]),
+        ("moved", ["n.invalid", "", ""], ["n.invalid", "b", "m1 m2"]),
+        ("other-backup", ["", "c", ""], ["a.invalid", "c", "m1 m2"]),
+    ] {
+        let text =
+            init_with_groups(&directory.path().join(name), groups, Some(&first)).expect(name);
+        let hosts = |group| {
+            edit::keys(&text, &[group, "hosts"])
+                .expect("YAML")
+                .join(" ")
+        };
+        let node = edit::settings(&text, &["kes", "hosts", "node1"])
+            .expect("YAML")
+            .remove(0)
+            .1;
+        assert_eq!(
+            [node, hosts(BACKUP_GROUP), hosts(STORE_GROUP)],
+            expected,
+            "{text}"
+        );
+        assert!(text.contains("ansible_user: ops"), "{text}");
+    }
+}
+
+#[test]
+fn unusable_hosts_of_a_backup_or_a_store_create_nothing() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for (groups, problem) in [
+        (["a", "A", ""], "must not be a node"),
+        (["", "b", ""], "needs '--hosts'"),
+        (["a", "b", "m:9000"], "without a port"),
+        (["a", "b", "m,m"], "twice"),
+        (["a", "b", ","], "no host"),
+        (["a", "b", "node1"], "full name"),
+    ] {
+        let error = init_with_groups(directory.path(), groups, None).expect_err(problem);
+        assert!(error.contains(problem), "{error}");
+        assert!(!files::has_entries(directory.path()).expect("a directory"));
+    }
 }

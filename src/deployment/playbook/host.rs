@@ -1,6 +1,6 @@
 //! Compares the files on one host with those of its node in the
-//! [deployment directory](crate::directory). Also parses the output of the Ansible role's script
-//! `inspect.sh`, and encodes the input of its script `write.sh`.
+//! [deployment directory](crate::directory). Also encodes the input of the Ansible role's script
+//! `write.sh`.
 //!
 //! Three states of each file are compared: *installed* on the host, *wanted* by the directory, and
 //! *recorded* when this directory last deployed it.
@@ -21,6 +21,7 @@ use keswick_crypto::tls::pem;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize as _;
 
+use super::report::Report;
 use crate::DeploymentError;
 use crate::directory::certificates::{CERTIFICATE_FILE, KEY_FILE};
 use crate::directory::deployed::DeployedNode;
@@ -36,7 +37,7 @@ const PEM_START: &[u8] = b"-----BEGIN ";
 pub(super) type Files = BTreeMap<String, SecretBytes>;
 
 /// Input or output of a script. It contains files, so it wipes itself.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct SecretText(pub(super) String);
 
 impl Drop for SecretText {
@@ -66,48 +67,27 @@ pub(super) struct Host<'a> {
 
 impl<'a> Host<'a> {
     /// Parses the `report` of the script `inspect.sh`, and reads the node's folder.
-    ///
-    /// The report has a line `file:BASE64 NAME` for each file, the lines `package`, `running` and
-    /// `data` if they apply, and the last line `end`.
     pub(super) fn new(
         config: &'a NodeConfig,
         record: DeployedNode,
         report: &str,
     ) -> Result<Self, DeploymentError> {
         let name = config.name();
-        let has_line = |word| report.lines().any(|line| line == word);
-        let parse_file = |line: &str| {
-            let (content, file) = line.split_once(' ')?;
-            Some((
-                file.to_owned(),
-                SecretBytes::new(STANDARD.decode(content).ok()?),
+        let report = Report::parse(report).ok_or_else(|| {
+            refused(&format!(
+                "{name} was not inspected; name a failed host in 'kes_dead_hosts', and don't use \
+                 '--limit'"
             ))
-        };
-
-        let installed = report
-            .lines()
-            .filter_map(|line| line.strip_prefix("file:"))
-            .map(parse_file)
-            .collect::<Option<Files>>();
-        let is_complete = has_line("end");
-        let installed = match installed {
-            Some(installed) if is_complete => installed,
-            _ => {
-                return Err(refused(&format!(
-                    "{name} was not inspected; name a failed host in 'kes_dead_hosts', and don't \
-                     use '--limit'"
-                )));
-            }
-        };
+        })?;
 
         Ok(Self {
-            installed,
             wanted: read_folder(config)?,
-            has_package: has_line("package"),
-            is_running: has_line("running"),
+            has_package: report.has("package"),
+            is_running: report.has("running"),
             // The script can't tell. The planner queries the node later, if that matters.
             serves_nothing: false,
-            has_data: has_line("data"),
+            has_data: report.has("data"),
+            installed: report.files,
             name,
             config,
             record,

@@ -20,6 +20,7 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::decoding;
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::conflicts::resolve_conflicts;
@@ -41,7 +42,7 @@ use crate::environment_file::SERVER_CERTIFICATES;
 const REPLACED_FOLDER: &str = "replaced";
 
 /// The oldest release whose nodes can run beside those of this release.
-const PREVIOUS_RELEASE: &str = "0.11.0";
+pub(super) const PREVIOUS_RELEASE: &str = "0.11.0";
 
 /// What a playbook sends on standard input.
 #[derive(Deserialize)]
@@ -80,6 +81,8 @@ pub struct Plan {
     notes: Vec<String>,
     /// The oldest release that the playbook may install.
     oldest_release: &'static str,
+    /// Whether no host has a node's data.
+    are_nodes_empty: bool,
 }
 
 /// What the playbook has to do on one host.
@@ -94,12 +97,24 @@ struct HostPlan {
     undo: SecretText,
 }
 
+/// Parses what a playbook has sent on standard input.
+pub(super) fn parse_request<T: DeserializeOwned>(request: &[u8]) -> Result<T, DeploymentError> {
+    // Don't report the parser's error, which may quote a secret.
+    serde_json::from_slice(request)
+        .map_err(|_| refused("the input is not from a playbook of this release"))
+}
+
+/// Returns whether `path` is an existing .deb or .rpm package.
+pub(super) fn is_package(path: &Path) -> bool {
+    path.is_file()
+        && path
+            .extension()
+            .is_some_and(|kind| kind == "deb" || kind == "rpm")
+}
+
 /// Queries the cluster, and returns the plan for a playbook's `request`, which is JSON.
 pub async fn run(nodes: &Nodes<'_>, request: &[u8]) -> Result<Plan, DeploymentError> {
-    // Don't report the parser's error, which may quote a secret.
-    let request = serde_json::from_slice(request)
-        .map_err(|_| refused("the input is not from a playbook of this release"))?;
-
+    let request = parse_request(request)?;
     let trusted = nodes.directory.join(SERVER_CERTIFICATES);
     check_not_encrypted(&trusted, files::read(&trusted)?.expose())?;
 
@@ -324,14 +339,8 @@ fn check_package(hosts: &[Host<'_>], request: &Request) -> Result<(), Deployment
         ));
     }
 
-    let package = &request.package;
     let is_needed = request.job == Job::Upgrade || hosts.iter().any(|host| !host.has_package);
-    let is_package = package.is_file()
-        && package
-            .extension()
-            .is_some_and(|kind| kind == "deb" || kind == "rpm");
-
-    if is_needed && !is_package {
+    if is_needed && !is_package(&request.package) {
         return Err(refused(
             "name an existing .deb or .rpm package with '-e kes_package=FILE'",
         ));
@@ -433,6 +442,7 @@ impl Plan {
     fn new(hosts: &[Host<'_>], job: Job, notes: Vec<String>) -> Self {
         Self {
             oldest_release: PREVIOUS_RELEASE,
+            are_nodes_empty: hosts.iter().all(|host| !host.has_data),
             order: hosts.iter().map(|host| host.name.clone()).collect(),
             hosts: hosts
                 .iter()

@@ -54,7 +54,7 @@ pub struct Steps<'a> {
 }
 
 impl Steps<'_> {
-    async fn await_quorum(&self) -> Result<RunningCluster, DeploymentError> {
+    pub(super) async fn await_quorum(&self) -> Result<RunningCluster, DeploymentError> {
         self.await_cluster(|status| (!status.has_quorum()).then(|| "there is no quorum".to_owned()))
             .await
     }

@@ -11,8 +11,7 @@ use crate::DeploymentError;
 use crate::directory::certificates::{
     CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, is_signed_by,
 };
-use crate::directory::deployed::Deployed;
-use crate::directory::inventory::deploy_command;
+use crate::directory::inventory::{INVENTORY_FILE, deploy_command};
 use crate::directory::key_pairs::{self, FORMER_PAIRS};
 use crate::directory::layout::PlannedNode;
 use crate::directory::refused;
@@ -126,18 +125,11 @@ impl Directory<'_> {
                 .to_owned()
         };
 
-        let with_ansible = if self.nodes.iter().all(|node| node.reads_files_in_place) {
-            String::new()
+        let with_ansible = if self.uses_playbooks() {
+            let command = deploy_command(&shell_word(&self.path.to_string_lossy()));
+            format!("\nInstall all files with Ansible:\n\n    {command}\n")
         } else {
-            format!(
-                "\n{} all files with Ansible:\n\n    {}\n",
-                if self.uses_playbooks() {
-                    "Install"
-                } else {
-                    "Or install"
-                },
-                deploy_command(&shell_word(&self.path.to_string_lossy()))
-            )
+            String::new()
         };
         Ok(format!(
             "{with_ansible}\nA running node uses new files within seconds. The former ones are in \
@@ -147,10 +139,10 @@ impl Directory<'_> {
         ))
     }
 
-    /// Returns whether a playbook has deployed the directory.
+    /// Returns whether the playbooks install the files of the nodes.
     fn uses_playbooks(&self) -> bool {
-        Deployed::read(self.path)
-            .is_ok_and(|deployed| deployed.nodes.values().any(|node| !node.files.is_empty()))
+        self.path.join(INVENTORY_FILE).is_file()
+            && !self.nodes.iter().all(|node| node.reads_files_in_place)
     }
 
     /// Returns how to install the key pair of `node` by hand, or `None` if that is not needed.

@@ -109,6 +109,7 @@ pub(crate) struct DeployStepArgs {
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Step {
     Plan,
+    PlanServices,
     Reload,
     CheckOthers,
     CheckRestart,

@@ -3,11 +3,13 @@
 kes_package: ""
 # Path of the file with the new root key, for rotate-root-key.yml.
 kes_new_root_key: ""
-# Directory with the credentials of the backup job, for backup.yml.
-kes_access: backup-access
+# Whether a playbook may change MinIO's settings, and restart MinIO and its sidecars.
+kes_restart_store: false
+# Path of a file with the output of `kes key dek`, from the KES that MinIO uses before its move.
+kes_old_data_key: ""
 # Which side wins if a host has files that the directory has not deployed: "hosts" or "directory".
 kes_keep: ""
-# Names of the hosts that deploy.yml leaves out, separated by commas.
+# Names of the hosts that the playbooks leave out, separated by commas.
 kes_dead_hosts: ""
 # Name of a member whose data is lost. deploy.yml replaces it with the empty node on its host.
 kes_replace: ""

@@ -14,8 +14,10 @@ fi
 # The package's script creates the unit and /etc/kes, but not while MinIO KES has the service.
 is_complete() { # SHA-256
     [ -d /etc/kes ] && [ "$(systemctl show --property LoadState kes)" != LoadState=not-found ] || return 1
-    pid=$(systemctl show --property MainPID kes | cut -d = -f 2)
-    [ "$(sha256sum </usr/bin/kes)" = "$1  -" ] && { [ "$pid" = 0 ] || [ "$(sha256sum <"/proc/$pid/exe")" = "$1  -" ]; }
+    for pid in $(systemctl show --property MainPID kes kes-sidecar@minio | cut -d = -f 2); do
+        case $(readlink "/proc/$pid/exe") in /usr/bin/kes*) [ "$(sha256sum <"/proc/$pid/exe")" = "$1  -" ] || return 1 ;; esac
+    done
+    [ "$(sha256sum </usr/bin/kes)" = "$1  -" ]
 }
 
 case $1 in

@@ -50,3 +50,14 @@ own_services() {
         ! is_own_service "$unit" || echo "$unit"
     done
 }
+
+# Runs `kes` with the credentials in /etc/kes-access/NAME. They are not arguments, which every user could see.
+as_client() ( # USER NAME ARGUMENT...
+    user=$1 file=/etc/kes-access/$2/service.env
+    shift 2
+    [ -f "$file" ] || exit
+    while IFS= read -r line; do
+        case $line in KES_*=* | MINIO_KMS_KES_*=*) export "${line?}" ;; esac
+    done <"$file"
+    exec runuser -u "$user" -- /usr/bin/kes "$@"
+)

@@ -7,7 +7,7 @@
   become: true
   diff: false
 
-- name: Install the package, which restarts a running node
+- name: Install the package, which restarts a running node or sidecar
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'install.sh') }}", sh, "{{ kes_uploaded_package }}", "{{ kes_plan.oldest_release }}"]
   become: true

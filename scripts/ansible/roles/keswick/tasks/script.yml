@@ -11,7 +11,7 @@
     stdin: "{{ kes_input | default(omit) }}"
   become: true
   register: kes_ran
-  changed_when: kes_input is defined
+  changed_when: kes_script == "write.sh"
   failed_when: false
   ignore_unreachable: true
   any_errors_fatal: false # or ansible-core 2.14 stops before the next task reports the reason
