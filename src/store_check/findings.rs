@@ -99,8 +99,7 @@ fn check_key_server(report: &StoreReport) -> Outcome {
         ),
         Ok(KmsStatus::NotConfigured) => {
             let message = "MinIO has no key server, so it encrypts nothing";
-            let action = "run 'kes access grant NAME --preset object-store --sidecar', install its \
-                          files, and restart MinIO; see guide/production.md";
+            let action = "connect MinIO to the cluster; see guide/production.md";
             Outcome::failed(Finding::new(Critical, "store_without_kms", message, action))
         }
         Ok(KmsStatus::Failing(cause)) => {

@@ -108,7 +108,7 @@ fn a_policy_without_an_identity_shows() {
 fn an_api_that_is_not_loaded_and_an_unusable_key_of_the_aws_clients_show() {
     const GRANT: &str = "kes access grant app --keys 'app*' --api aws";
     let (cluster, server) = NewCluster::running();
-    cluster.fails(GRANT, "First turn the AWS KMS API on");
+    cluster.succeeds(GRANT);
     let not_loaded = screen(&cluster, ":", 1);
     assert_shows(&not_loaded, &["`aws_kms` on, but the cluster uses off"]);
     cluster.succeeds("{ kes diagnose || :; } | grep \"run 'kes reload'\"");

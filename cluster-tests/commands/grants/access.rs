@@ -27,8 +27,8 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
     );
     assert_eq!(cluster.succeeds("cat app-access/*"), first.1);
     assert_eq!(
-        cluster.succeeds("stat -c %a app-access app-access/* | sort -u"),
-        "600\n700\n"
+        cluster.succeeds("stat -c %a app-access/*.crt | uniq; stat -c %a app-access app-access/{apikey,*.key,*env} | uniq"),
+        "644\n700\n600\n"
     );
     assert!(!first.0.contains("kes:v1"));
 
@@ -67,10 +67,7 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
     let elsewhere = format!("mkdir -p elsewhere; cd elsewhere; {GRANT}");
     cluster.fails(&format!("{elsewhere} --reuse"), "no API key in");
     let further = cluster.output(&elsewhere);
-    assert!(
-        further.contains("The new directory has a new API key"),
-        "{further}"
-    );
+    assert!(further.contains("no files were written"), "{further}");
 }
 
 #[test]

@@ -183,7 +183,10 @@ fn a_chosen_default_key_is_guarded_without_the_directory() {
             "kes access grant minio --no-protect --default-key minio-b",
             "minio-b",
         ),
-        (&format!("rm -r minio-access; {GRANT} --force"), "minio-b"),
+        (
+            &format!("rm -r minio-access; {GRANT} --force --out minio-access"),
+            "minio-b",
+        ),
         ("kes access grant minio --keys other --force", "minio-b"),
     ] {
         cluster.succeeds(change);

@@ -5,6 +5,8 @@ use rustix::process::Signal;
 use crate::commands::new_cluster::NewCluster;
 use crate::harness::wait::WAIT_TIMEOUT;
 
+const GRANT: &str = "kes access grant app --keys 'app*' --api aws";
+
 const CONFIG: &str = r#""$1/node1/config.yml""#;
 
 #[track_caller]
@@ -55,8 +57,7 @@ fn only_the_flag_turns_an_api_on_and_a_repeated_grant_keeps_its_variables() {
 }
 
 #[test]
-fn the_aws_secret_needs_the_deployed_api_and_the_configured_admin() {
-    const GRANT: &str = "kes access grant app --keys 'app*' --api aws";
+fn the_aws_secret_needs_the_deployed_api_and_any_admin() {
     let (cluster, server) = NewCluster::running();
     let has_current_secret = |directory: &str| {
         cluster.succeeds(&format!(
@@ -69,14 +70,15 @@ fn the_aws_secret_needs_the_deployed_api_and_the_configured_admin() {
         "the AWS KMS API is off",
     );
 
-    cluster.fails(GRANT, "First turn the AWS KMS API on");
-    server.reload();
-    cluster.fails(
-        &format!(". alice-access/env; {GRANT}"),
-        "First become the configured admin",
-    );
+    prints(&cluster, GRANT, "Then repeat this grant");
     cluster.succeeds("test ! -e app-access/aws.env");
-    prints(&cluster, GRANT, "created aws.env");
+    cluster.fails("kes access grant app", "needs the AWS KMS API");
+    server.reload();
+    prints(
+        &cluster,
+        &format!(". alice-access/env; {GRANT}"),
+        "created aws.env",
+    );
     has_current_secret("app-access");
     cluster.succeeds("! grep AWS_ app-access/{env,service.env}");
 
@@ -94,24 +96,24 @@ fn the_aws_secret_needs_the_deployed_api_and_the_configured_admin() {
     prints(
         &cluster,
         ". alice-access/env; kes access grant app --service-dir /etc/app",
-        "keeps its secret",
+        "updated aws.env",
     );
     cluster.succeeds("grep -x AWS_CA_BUNDLE=/etc/app/servers.crt app-access/aws.env");
     has_current_secret("app-access");
 
     cluster.succeeds("kes identity aws --replace");
-    prints(&cluster, "kes access grant app", "updated aws.env");
+    prints(
+        &cluster,
+        ". alice-access/env; kes access grant app",
+        "updated aws.env",
+    );
     has_current_secret("app-access");
 
     // A further identity never gets the secret of the first.
-    cluster.fails(
-        ". alice-access/env; kes access grant app --out second",
-        "configured admin",
-    );
     cluster.succeeds(
-        "test ! -e second/aws.env; kes access grant app --out third; grep eu-west-1 third/aws.env",
+        ". alice-access/env; kes access grant app --out second; grep eu-west-1 second/aws.env",
     );
-    has_current_secret("third");
+    has_current_secret("second");
 
     prints(
         &cluster,
@@ -166,19 +168,104 @@ fn a_client_gets_one_server_that_responds_and_the_port_of_its_api() {
 }
 
 #[test]
-fn the_steps_for_a_sidecar_are_those_of_the_manual() {
-    let (cluster, _server) = NewCluster::running();
-    let printed = cluster.succeeds(
-        "kes access grant store --keys 'store-*' --sidecar --service-dir /etc/kes-access/store",
-    );
+fn a_new_cluster_can_have_the_apis_from_the_start() {
+    let cluster = NewCluster::init(1);
+    cluster.succeeds(&format!(
+        r#"rm -r "$1"; kes init --api vault,aws --port {} "$1""#,
+        cluster.port_of(1)
+    ));
+    let _server = cluster.start(1);
 
-    let commands = printed
-        .lines()
-        .map(str::trim)
-        .filter(|line| line.starts_with("sudo "));
-    let block = format!("```sh\n{}\n```", commands.collect::<Vec<_>>().join("\n"));
+    let printed = cluster.succeeds(&format!(
+        "kes cluster status --wait; {GRANT} --api vault 2>&1; ls app-access"
+    ));
     assert!(
-        include_str!("../../../src/docs/deploy/sidecar.md").contains(&block),
+        printed.contains("\naws.env\n") && !printed.contains("is off"),
         "{printed}"
     );
+}
+
+#[test]
+fn only_an_identity_with_a_policy_and_its_own_connection_gets_its_aws_secret() {
+    let (cluster, server) = NewCluster::running();
+    cluster.succeeds(&format!("{GRANT}; kes access grant proxy --preset monitor"));
+    cluster.succeeds(
+        r#"sed -i "s/^tls:/&\n  proxy: {identities: [$(kes identity of proxy-access/apikey)], header: {cert: X-Cert}}/" "$1"/node1/config.yml"#,
+    );
+    server.reload();
+    cluster.succeeds(GRANT);
+
+    let request = |name: &str, query: &str, header: &str| {
+        cluster.succeeds(&format!(
+            "curl -sS --noproxy '*' --cacert app-access/servers.crt --cert {name}-access/client.crt --key {name}-access/client.key \
+             -H \"{header}\" $KES_SERVER/v1/identity/self/describe{query}"
+        ))
+    };
+    let secret = cluster.succeeds("sed -n s/^AWS_SECRET_ACCESS_KEY=//p app-access/aws.env");
+    assert!(request("app", "?aws_secret", "").contains(secret.trim()));
+
+    let forwarded = "X-Cert: $(od -An -v -tx1 app-access/client.crt | tr -d '\\n' | tr ' ' %)";
+    assert!(request("proxy", "", forwarded).contains(r#""policy":"app""#));
+    assert!(request("proxy", "?aws_secret", forwarded).contains("not authorized"));
+
+    cluster.succeeds("kes access grant other --preset monitor; kes access revoke other");
+    let token = "X-Vault-Token: $(cat app-access/apikey)";
+    assert!(request("other", "?aws_secret", token).contains("not authorized"));
+}
+
+#[test]
+fn an_admin_without_the_directory_changes_only_the_rules() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds("kes key create a b; kes access grant app --keys a; mkdir elsewhere");
+    prints(
+        &cluster,
+        "cd elsewhere; kes access grant app --keys a,b --force",
+        "new rule /v1/key/decrypt/b",
+    );
+    cluster.succeeds("test -z \"$(ls elsewhere)\"; [ $(kes identity ls --long | grep -c ' app$') = 1 ]; . app-access/env; kes key dek b");
+
+    // Each refusal names a command that works.
+    cluster.succeeds("kes key create minio-default; kes access grant minio --keys 'minio-*' --preset object-store");
+    for (number, line) in [
+        "app",
+        "app --keys a,b --api vault",
+        "minio --reuse",
+        "minio --keys 'minio-*'",
+    ]
+    .iter()
+    .enumerate()
+    {
+        let refusal = cluster.output(&format!(
+            "mkdir {number}; cd {number}; kes access grant {line}"
+        ));
+        let (_, advice) = refusal.split_once("run: ").expect(&refusal);
+        let command = advice.split(['.', '\n']).next().unwrap_or_default();
+        cluster.succeeds(&format!("cd {number}; {command}; test -e *-access/apikey"));
+    }
+}
+
+#[test]
+fn with_an_inventory_a_grant_prints_the_playbook_instead_of_a_recipe() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(r#"kes key create minio-default; echo 'kes_backup: {}' >"$1"/inventory.yml"#);
+    for (line, expected) in [
+        ("backup --preset backup", "\nInstall the files with"),
+        (
+            "minio --keys 'minio-*' --preset object-store --sidecar",
+            "group 'kes_store'",
+        ),
+    ] {
+        let name = line.split(' ').next().unwrap_or_default();
+        let printed = cluster.succeeds(&format!(
+            "kes access grant {line} --service-dir /etc/kes-access/{name}"
+        ));
+        assert!(
+            printed.contains(expected) && printed.contains("ansible/deploy.yml"),
+            "{printed}"
+        );
+        assert!(
+            !printed.contains("shell") && !printed.contains("sudo"),
+            "{printed}"
+        );
+    }
 }

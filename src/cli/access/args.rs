@@ -56,7 +56,8 @@ pub(crate) struct GrantArgs {
     /// on in the cluster's directory; can be repeated. 'kes' removes the variables
     #[arg(long, value_name = "NAME", value_parser = ["vault", "aws", "kes"])]
     pub(crate) api: Vec<String>,
-    /// Directory for the credentials; APPLICATION-access by default
+    /// Directory for the credentials; APPLICATION-access by default. A further API key of an
+    /// existing application needs this option
     #[arg(short, long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
     /// Replace the rules of an existing policy, for all identities that have it, or share keys or

@@ -78,6 +78,12 @@ pub(crate) fn connect_with_api_key(
     connection(flags, &settings, settings.credentials()?)
 }
 
+/// Builds a client like [`connect`] that has the identity of `key`.
+pub(crate) fn connect_as(flags: &ConnectionFlags, key: ApiKey) -> Result<Client, Failure> {
+    let settings = Settings::from_environment(flags, None);
+    Ok(connection(flags, &settings, Credentials::ApiKey(key))?.client)
+}
+
 /// Builds a client like [`connect`] for a process that runs for months.
 ///
 /// The client gets the paths of the certificate and the private key instead of their content, so

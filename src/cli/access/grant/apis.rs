@@ -8,6 +8,7 @@ use std::time::Duration;
 use keswick_base::secret::SecretString;
 use keswick_client::ClientError;
 use keswick_config::DEFAULT_CLIENTS_KEY;
+use keswick_crypto::signing_secret::secret_of;
 use keswick_deployment::grant::aws_file::{self, AWS_FILE};
 use keswick_deployment::grant::credentials::Credentials;
 use keswick_deployment::grant::other_apis::{Api, ApiSettings, ServedApis, aws_secret};
@@ -15,6 +16,7 @@ use keswick_wire::error::KEY_NOT_FOUND;
 use tokio::time::{Instant, sleep};
 
 use super::Grant;
+use crate::connect::connect_as;
 use crate::failure::Failure;
 use crate::loaded_directory;
 use crate::terminal::output::{print_labeled_error, print_note};
@@ -30,19 +32,21 @@ pub(super) struct Apis {
     pub(super) settings: ApiSettings,
     /// The needed APIs that are off.
     off: Vec<Api>,
+    /// Name of the key of the AWS secrets, or `None` if the application needs no secret.
+    clients_key: Option<String>,
     /// Why the needed AWS secret was not derived, and what to do before repeating the command.
     secret_problem: Option<String>,
 }
 
 impl Grant<'_> {
-    /// Queries the APIs that the `credentials` need, and derives their AWS secret.
+    /// Queries the APIs that the `credentials` need.
     pub(super) async fn check_apis(&self, credentials: &Credentials) -> Result<Apis, Failure> {
         let needed = credentials.apis_of_servers();
         if needed.is_empty() {
             return Ok(Apis::default());
         }
 
-        let (served, mut settings) = tokio::join!(
+        let (served, settings) = tokio::join!(
             ServedApis::query(self.client),
             ApiSettings::find(self.client, loaded_directory::find(None)?)
         );
@@ -55,24 +59,34 @@ impl Grant<'_> {
             self.warn_if_vault_has_another_port().await;
         }
 
-        let mut secret_problem = None;
-        if needed.contains(&Api::Aws) {
-            let key = served
-                .as_ref()
-                .map_or(DEFAULT_CLIENTS_KEY, ServedApis::clients_key);
-            match self
-                .derive_secret(credentials, key, off.contains(&Api::Aws))
-                .await
-            {
-                Ok(secret) => settings.aws_secret = Some(secret),
-                Err(problem) => secret_problem = Some(problem),
-            }
-        }
+        let clients_key = served
+            .as_ref()
+            .map_or(DEFAULT_CLIENTS_KEY, ServedApis::clients_key);
         Ok(Apis {
             settings,
             off,
-            secret_problem,
+            clients_key: needed.contains(&Api::Aws).then(|| clients_key.to_owned()),
+            secret_problem: None,
         })
+    }
+
+    /// Adds the AWS secret of the `credentials` to `apis`, or why it is missing. The identity must
+    /// have its policy already.
+    pub(super) async fn add_aws_secret(&self, apis: &mut Apis, credentials: &Credentials) {
+        let Some(clients_key) = &apis.clients_key else {
+            return;
+        };
+
+        if apis.off.contains(&Api::Aws) {
+            // With the flag, the report has the steps that turn the API on.
+            apis.secret_problem = (!self.has_flag_for(Api::Aws))
+                .then(|| "it needs the AWS KMS API. First turn that on".to_owned());
+            return;
+        }
+        match self.derive_secret(credentials, clients_key).await {
+            Ok(secret) => apis.settings.aws_secret = Some(secret),
+            Err(problem) => apis.secret_problem = Some(problem),
+        }
     }
 
     async fn warn_if_vault_has_another_port(&self) {
@@ -93,33 +107,37 @@ impl Grant<'_> {
         &self,
         credentials: &Credentials,
         clients_key: &str,
-        is_off: bool,
     ) -> Result<SecretString, String> {
         let failed = |error: ClientError| format!("its request has failed: {error}. Correct that");
-        // Ask first, because a denied request causes an alert. Only the configured admin is
-        // described without a policy name.
+        // Only the configured admin is described without a policy name. It can derive the secret
+        // even behind a TLS proxy, and before the identity has a policy.
         let user = self.client.describe_self().await.map_err(failed)?;
-        let mut steps = Vec::new();
-        if is_off {
-            steps.push("turn the AWS KMS API on at all servers");
-        }
-        if !user.admin || !user.policy.is_empty() {
-            steps.push("become the configured admin, with 'admin.apikey' and 'admin.env'");
-        }
-        if !steps.is_empty() {
-            return Err(format!(
-                "it needs the deployed API and the configured admin. First {}",
-                steps.join(", and ")
-            ));
-        }
+        let own_client = (!user.admin || !user.policy.is_empty())
+            .then(|| connect_as(&self.args.connection, credentials.key.clone()))
+            .transpose()
+            .map_err(|error| format!("{error}. Correct that"))?;
 
         let deadline = Instant::now() + CLIENTS_KEY_TIMEOUT;
         loop {
-            match aws_secret(self.client, clients_key, &credentials.key.identity()).await {
+            let result = match &own_client {
+                Some(client) => client.own_aws_secret().await.map(|sum| secret_of(&sum)),
+                None => aws_secret(self.client, clients_key, &credentials.key.identity()).await,
+            };
+            match result {
                 Err(error) if error.is_api(404, KEY_NOT_FOUND) && Instant::now() < deadline => {
                     sleep(Duration::from_millis(500)).await;
                 }
-                result => return result.map_err(failed),
+                Ok(secret) if !secret.expose().is_empty() => return Ok(secret),
+                Err(error) if own_client.is_none() || error.status() >= Some(500) => {
+                    return Err(failed(error));
+                }
+                _ => {
+                    return Err(
+                        "the server does not give the identity its own secret. Become the \
+                                configured admin, with 'admin.apikey' and 'admin.env'"
+                            .to_owned(),
+                    );
+                }
             }
         }
     }
@@ -164,6 +182,9 @@ impl Grant<'_> {
                  The servers then admit TLS handshakes without a client certificate. Requests \
                  still need\ncredentials; see connect/other-apis.md.\n"
             );
+            if api == Api::Aws {
+                steps += &format!("Then repeat this grant, which writes '{AWS_FILE}'.\n");
+            }
         }
         steps
     }

@@ -38,8 +38,7 @@ pub(super) struct Outcome {
 
 impl Grant<'_> {
     /// Makes the changes of `plan`.
-    pub(super) async fn execute(&self, plan: &Plan) -> Result<Outcome, Failure> {
-        let default_key = plan.wanted.default_key.as_deref();
+    pub(super) async fn execute(&self, plan: &mut Plan) -> Result<Outcome, Failure> {
         // An existing store gets its files and its access in any case, because a repair may need
         // them.
         let (mut protections, default_key_failure) = match self.protect_default_key(plan).await {
@@ -58,7 +57,7 @@ impl Grant<'_> {
 
         // Protect the former default keys before their names are overwritten in the files and in
         // the policy, because no later command would know them.
-        if let Some(key) = default_key {
+        if let Some(key) = &plan.wanted.default_key {
             for former in &plan.former_default_keys {
                 protections.extend(key_protection::protect_former(self.client, former, key).await?);
             }
@@ -74,7 +73,12 @@ impl Grant<'_> {
             changes => (true, changes.or_failure(&self.context)?),
         };
         changes.extend(protections);
-        let written = self.write_files(plan).await?;
+        let written = if plan.changes_only_rules {
+            Written::default()
+        } else {
+            self.add_aws_secret(&mut plan.apis, &plan.credentials).await;
+            self.write_files(plan).await?
+        };
         changes.extend(written.changes);
         let api_steps = self.turn_on_apis(&plan.apis, &mut changes);
 
@@ -167,7 +171,7 @@ impl Grant<'_> {
     async fn change_server(&self, plan: &Plan) -> Result<Vec<String>, ClientError> {
         let mut changes = self.write_policy(plan).await?;
 
-        if !plan.is_assigned {
+        if !plan.is_assigned && !plan.changes_only_rules {
             self.client.assign_policy(self.name, self.identity).await?;
             changes.push("gave the identity access".to_owned());
 

@@ -16,16 +16,18 @@ use keswick_client::Client;
 use keswick_deployment::access::admins::identity_of;
 use keswick_deployment::access::preset::{self, Preset};
 use keswick_deployment::access::secrets;
+use keswick_deployment::directory::inventory;
 use keswick_deployment::grant::FileOptions;
 use keswick_deployment::grant::credentials::Credentials;
 use keswick_deployment::grant::trust::Servers;
+use keswick_deployment::playbook::services::Application;
 
 use super::args::GrantArgs;
 use super::{admins, application, usual_directory};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
-use crate::loaded_directory::connect_to_all;
+use crate::loaded_directory::{self, connect_to_all};
 use crate::terminal::output::print_labeled_error;
 use crate::unchecked::print_notice;
 
@@ -61,8 +63,9 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     // Without any of these flags, the command can only update existing files, and there are none.
     if credentials.is_new && !has_client_flags && args.out.is_none() {
         return Err(usage(format!(
-            "there are no credentials in '{name}-access'; use '--keys' for a new application, or \
-             '--out' for another directory"
+            "there are no credentials in '{name}-access'; use '--keys' for a new application. For \
+             a further API key of an existing one, run: {}",
+            command_for_api_key(name, None)
         )));
     }
 
@@ -97,9 +100,26 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         kv,
         context,
     };
-    let plan = Box::pin(grant.plan(credentials)).await?;
-    let outcome = grant.execute(&plan).await?;
+    let mut plan = Box::pin(grant.plan(credentials)).await?;
+    let outcome = Box::pin(grant.execute(&mut plan)).await?;
     grant.report(&plan, outcome).await
+}
+
+/// Returns the command that gives the existing application `name` a further API key. `preset` is
+/// that of its policy, if it is known.
+fn command_for_api_key(name: &str, preset: Option<Preset>) -> String {
+    let mut command = format!("kes access grant {name} --out {name}-access");
+    if preset == Some(Preset::ObjectStore) {
+        command += " --preset object-store";
+    }
+
+    let cluster = loaded_directory::find(None).ok().flatten();
+    if let Some(application) = Application::named(name)
+        && cluster.is_some_and(|cluster| inventory::has_group(&cluster, application.group()))
+    {
+        command = format!("{command} {}", application.file_flags());
+    }
+    command
 }
 
 fn file_options(args: &GrantArgs) -> FileOptions {

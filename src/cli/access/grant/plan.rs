@@ -17,7 +17,7 @@ use keswick_client::ClientError;
 use keswick_deployment::access::default_keys;
 use keswick_deployment::access::overlap;
 use keswick_deployment::access::preset::{
-    SIDECAR_RULE, creation_rule, default_key_rule, newer_rules, recorded_default_key,
+    Preset, SIDECAR_RULE, creation_rule, default_key_rule, newer_rules, recorded_default_key,
 };
 use keswick_deployment::grant::client_kind::ClientKind;
 use keswick_deployment::grant::credentials::Credentials;
@@ -29,8 +29,8 @@ use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 
 use super::apis::Apis;
-use super::{Grant, find_servers, indented, usage, usual_directory};
-use crate::access::key_protection;
+use super::{Grant, command_for_api_key, find_servers, indented, usage, usual_directory};
+use crate::access::{key_protection, login_roles_of};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::print_labeled_error;
 use crate::unchecked::print_notice;
@@ -45,6 +45,9 @@ pub(super) struct Plan {
     pub(super) former_default_keys: BTreeSet<String>,
     /// Whether a policy of the application's name exists.
     pub(super) has_policy: bool,
+    /// Whether the application has clients, but its directory is not here. It then gets no further API
+    /// key, and no files are written.
+    pub(super) changes_only_rules: bool,
     /// The changes of the policy in words. If there are none, the policy is not written.
     pub(super) rule_changes: Vec<String>,
     /// The rules that the preset has gained since the policy was written, and that the policy gets.
@@ -85,11 +88,15 @@ impl Grant<'_> {
         };
 
         let has_policy = policy.is_some();
-        if has_policy && credentials.is_new && self.args.reuse {
+        let lacks_directory = has_policy && credentials.is_new;
+        let changes_only_rules =
+            lacks_directory && self.args.out.is_none() && self.has_clients().await;
+        if (lacks_directory && self.args.reuse) || (changes_only_rules && self.has_file_flags()) {
             return Err(self.refused(&format!(
-                "there is no API key in '{}' to reuse. Run this command in the folder that \
-                 contains the application's directory, or leave out '--reuse' for a new API key",
-                self.directory.display()
+                "there is no API key in '{}'. Run this command in the folder that contains the \
+                 application's directory. For a further API key, run: {}",
+                self.directory.display(),
+                command_for_api_key(self.name, policy.as_ref().and_then(Preset::of))
             )));
         }
         if credentials.is_new {
@@ -114,10 +121,12 @@ impl Grant<'_> {
             && !self.keys.is_empty()
             && credentials.variables.client_kind().is_none();
         if has_policy && looks_like_new_store && !self.args.force {
-            return Err(self.refused(
+            return Err(self.refused(&format!(
                 "a store of this name exists, and its directory is not here. Give another store \
-                 its own name and keys. For the same store, leave out '--keys'",
-            ));
+                 its own name and keys. To change this store's keys, add '--force'. For a further \
+                 API key, run: {}",
+                command_for_api_key(self.name, policy.as_ref().and_then(Preset::of))
+            )));
         }
 
         let has_sidecar = credentials.sidecar.is_some();
@@ -169,10 +178,29 @@ impl Grant<'_> {
             credentials,
             servers,
             has_policy,
+            changes_only_rules,
             rule_changes,
             newer_rules,
             is_assigned,
         })
+    }
+
+    /// Returns whether an identity or a login role has the policy, or may have it.
+    async fn has_clients(&self) -> bool {
+        let identities = self.client.list_identities_for(self.name).await;
+        !identities.is_ok_and(|identities| identities.is_empty())
+            || !login_roles_of(self.client, self.name).await.is_empty()
+    }
+
+    /// Returns whether a flag is given that has no effect without the application's files.
+    fn has_file_flags(&self) -> bool {
+        let args = self.args;
+        let has_sidecar_flag = args.sidecar || args.no_sidecar || args.sidecar_port.is_some();
+        has_sidecar_flag
+            || args.default_key.is_some()
+            || args.service_dir.is_some()
+            || !args.endpoints.is_empty()
+            || !args.api.is_empty()
     }
 
     /// Adds the rules that record the default key and deny creating it to `wanted`. They take no

@@ -5,19 +5,21 @@
 
 use std::path::Path;
 
-use keswick_base::name::is_valid_name;
 use keswick_base::text::quoting::{quote, shell_word};
+use keswick_deployment::directory::inventory::{self, INVENTORY_FILE, deploy_command};
 use keswick_deployment::environment_file::DEFAULT_KEY;
 use keswick_deployment::grant::other_apis::Api;
+use keswick_deployment::playbook::services::Application;
 use keswick_wire::policy_request::WritePolicyRequest;
 use serde_json::json;
 
 use super::execution::Outcome;
 use super::plan::Plan;
-use super::{Grant, indented, usual_directory};
+use super::{Grant, command_for_api_key, indented, usual_directory};
 use crate::access::login_roles_of;
 use crate::connect::dev_trust;
 use crate::failure::Failure;
+use crate::loaded_directory;
 use crate::terminal::output::{Output, print_labeled_error, print_note, print_stderr};
 use crate::unchecked::print_notice;
 use crate::unconfirmed;
@@ -44,10 +46,10 @@ impl Grant<'_> {
         if self.args.json {
             let report = json!({
                 "policy": self.name,
-                "identity": self.identity,
+                "identity": (!plan.changes_only_rules).then_some(self.identity),
                 "allow": plan.wanted.rules.allow.0,
                 "deny": plan.wanted.rules.deny.0,
-                "directory": directory,
+                "directory": (!plan.changes_only_rules).then_some(&directory),
                 "granted": outcome.is_granted,
                 "changes": outcome.changes,
                 "login_roles": roles,
@@ -81,6 +83,10 @@ impl Grant<'_> {
     /// [default key](keswick_deployment::access::default_keys::DefaultKeys), and whether it is
     /// MinIO.
     fn warn_of_guesses(&self, plan: &Plan) {
+        if plan.changes_only_rules {
+            return;
+        }
+
         let wanted = &plan.wanted;
         if let Some(key) = &wanted.default_key
             && wanted.is_default_key_guessed
@@ -104,12 +110,6 @@ impl Grant<'_> {
                     "with these files, MinIO would have no KMS. If the client is MinIO, repeat \
                      this command with '--default-key' and its MINIO_KMS_KES_KEY_NAME",
                 );
-            } else if plan.credentials.is_new && self.args.out.is_none() {
-                print_note(&format!(
-                    "'{}' did not exist here. The new directory has a new API key, and none of the \
-                     former settings. The application's other API keys keep their access",
-                    self.directory.display()
-                ));
             }
             return;
         }
@@ -142,6 +142,22 @@ impl Grant<'_> {
 
     /// Formats the result and the next steps.
     fn text(&self, plan: &Plan, outcome: &Outcome) -> String {
+        if plan.changes_only_rules {
+            let changes = match &outcome.changes[..] {
+                [] => "Nothing has changed.\n".to_owned(),
+                changes => format!("Changes:\n\n{}\n", indented(changes)),
+            };
+            return format!(
+                "{changes}'{}' is not here, so no files were written. The application keeps its \
+                 API keys.\nFor a further API key, run:\n\n    {}\n",
+                self.directory.display(),
+                command_for_api_key(
+                    self.name,
+                    (!plan.wanted.is_custom).then_some(plan.wanted.preset)
+                )
+            );
+        }
+
         let credentials = &plan.credentials;
         if outcome.changes.is_empty() && !credentials.is_new {
             return format!(
@@ -154,7 +170,17 @@ impl Grant<'_> {
         // For a new application, everything is new, so don't list the changes.
         let is_new_application = credentials.is_new && plan.is_first();
         let changes = (!is_new_application).then_some(&outcome.changes[..]);
-        let mut text = self.summary(plan, changes, &outcome.load_commands);
+        let mut text = self.summary(plan, changes);
+        if let Some(steps) = self.playbook_steps(plan) {
+            return text + &steps;
+        }
+
+        text += &format!(
+            "{}\nKeep its credentials secret. A service reads them from 'service.env'. Load them \
+             into a shell with:\n\n{}",
+            plan.wanted.kind.description(credentials.sidecar.is_some()),
+            indented(&outcome.load_commands)
+        );
         text += &self.describe_apis(&outcome.api_urls);
 
         if credentials.sidecar.is_some() {
@@ -168,10 +194,41 @@ impl Grant<'_> {
         text
     }
 
-    /// Formats the rights, the changes and the files. `changes` is `None` for a new application.
-    fn summary(&self, plan: &Plan, changes: Option<&[String]>, load_commands: &[String]) -> String {
+    /// Returns how a playbook installs the files, or `None` if none does.
+    fn playbook_steps(&self, plan: &Plan) -> Option<String> {
+        let application = Application::named(self.name)?;
+        let variable = match application {
+            Application::Minio if plan.credentials.sidecar.is_none() => return None,
+            Application::Minio => " -e kes_restart_store=true",
+            Application::Backup => "",
+        };
+        let target = plan.credentials.service_directory.as_deref()?;
+        if target.trim_end_matches('/') != application.host_folder() {
+            return None;
+        }
+
+        let cluster = loaded_directory::find(None).ok()??;
+        if !cluster.join(INVENTORY_FILE).is_file() {
+            return None;
+        }
+
+        let group = application.group();
+        let mut steps = String::new();
+        if self.directory != usual_directory(self.name) {
+            steps += &format!("Move the new directory to '{}-access'. ", self.name);
+        }
+        if !inventory::has_group(&cluster, group) {
+            steps += &format!("Add the hosts to the group '{group}' of the inventory. ");
+        }
+        let command = deploy_command(&shell_word(&cluster.to_string_lossy()));
+        Some(format!(
+            "{steps}Install the files with:\n\n    {command}{variable}\n"
+        ))
+    }
+
+    /// Formats the rights and the changes. `changes` is `None` for a new application.
+    fn summary(&self, plan: &Plan, changes: Option<&[String]>) -> String {
         let wanted = &plan.wanted;
-        let client = wanted.kind.description(plan.credentials.sidecar.is_some());
         let changes = match changes {
             None => "",
             Some(changes) if wanted.may_be_minio() => &format!(
@@ -201,13 +258,10 @@ impl Grant<'_> {
 
         format!(
             "Identity {identity} has the policy {policy}, which allows:\n\n{allow_rules}\n\
-             {deny_section}{default_key_section}{changes}{client}\n\
-             Keep its credentials secret. A service reads them from 'service.env'. Load \
-             them into a shell with:\n\n{commands}",
+             {deny_section}{default_key_section}{changes}",
             identity = self.identity,
             policy = quote(self.name),
             allow_rules = indented(&wanted.rules.allow.0),
-            commands = indented(load_commands)
         )
     }
 
@@ -252,21 +306,8 @@ fn sidecar_steps(directory: &Path, service_directory: Option<&str>) -> String {
         );
     };
 
-    let copy = shell_word(&directory.file_name().unwrap_or_default().to_string_lossy());
-    // The unit `kes-sidecar@NAME` runs the sidecar of `/etc/kes-access/NAME`.
-    match target
-        .strip_prefix("/etc/kes-access/")
-        .filter(|name| is_valid_name(name))
-    {
-        Some(name) => format!(
-            "\nCopy {copy} to each of the application's hosts, and start the sidecar there:\n\n    \
-             sudo install -D -o kes -g kes -m 0600 -t {target} {copy}/*\n    \
-             sudo chmod 0644 {target}/sidecar.crt\n    \
-             sudo systemctl enable --now kes-sidecar@{name}\n"
-        ),
-        None => format!(
-            "\nCopy {copy} to {target} on each of the application's hosts, and run the sidecar \
-             there:\n\n    kes sidecar {target}\n"
-        ),
-    }
+    format!(
+        "\nOn each of the application's hosts, install the directory as {target}, and start the \
+         sidecar;\nsee deploy/sidecar.md.\n"
+    )
 }
