@@ -18,6 +18,7 @@ ln -s "$3" bin/mc
 latest_copy() { find mnt/safe -mindepth 1 -maxdepth 1 -name '2*' -printf '%f\n' | sort | tail -n 1; }
 
 installation() {
+    # shellcheck disable=SC2119 # This MinIO needs no further variables.
     start_minio_hosts
     for number in 1 2 3 6; do boot $number; done
 

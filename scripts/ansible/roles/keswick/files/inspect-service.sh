@@ -6,7 +6,7 @@ IFS='
 '
 
 print() { printf 'file:%s %s\n' "$(base64 -w 0)" "$1"; } # NAME
-print_file() { [ ! -f "$1" ] || print "$1" <"$1"; }
+print_file() { [ ! -f "$1" ] || printf 'file:%s %s\n' "$(base64 -w 0 "$1")" "$1"; }
 
 # Prints the facts and files of a unit of MinIO.
 print_unit() { # UNIT
