@@ -49,14 +49,14 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
         let may_be_default_key = default_keys.warn_if_store_may_need(name, print_notice);
         if let Some(rights) = &rights {
             let store = default_keys.store_that_decrypts_with(name);
-            confirm_removal(
+            Box::pin(confirm_removal(
                 &client,
                 rights,
                 name,
                 may_be_default_key,
                 store,
                 uses_known_at,
-            )
+            ))
             .await?;
         }
 

@@ -47,7 +47,7 @@ async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
         // Keep the progress line from overwriting the question.
         Some(terminal) => {
             write_stdout(terminal.try_clone().map_err(to_failure)?, prompt.as_bytes())
-                .map_err(to_failure)?
+                .map_err(to_failure)?;
         }
         None => print_stderr(&prompt),
     }
