@@ -51,3 +51,4 @@
   ansible.builtin.import_playbook: roles/update-services.yml
   vars:
     kes_first_stage: ""
+    kes_error_prefix: "The cluster is restored, so go on with the guide. But MinIO was not stopped here: "

@@ -111,7 +111,7 @@ interruptions() {
     prints 'deploy.yml -e kes_package' kes cluster add --files-only --host 10.77.0.14 node4
     succeeds deploy -e kes_package=$package
     [ "$before" = "$(pids_of minio kes-sidecar@minio)" ] || fail "a service was restarted"
-    prints 10.77.0.14 on 24 kes diagnose --json --sidecar /etc/kes-access/minio
+    retry 60 prints 10.77.0.14:7373 ip netns exec host24 ss -Htn
     grep -q 10.77.0.14 host6/root/etc/kes-access/backup/service.env
 
     step "a revoked API key stays revoked, and a new one needs a restart"
@@ -251,10 +251,18 @@ hand_made() {
     kes init --from kes-cluster --snapshot host6/root/var/lib/kes-backup --hosts 10.77.0.17,10.77.0.18,10.77.0.19 moved >/dev/null
     directory=moved changes_no_store stops_with 'reaches a cluster that works' restore -e kes_package=$package
 
-    step "a restore on other hosts"
+    kes init --from kes-cluster --snapshot host6/root/var/lib/kes-backup same >/dev/null
+    directory=same stops_with 'has the data of a former node' restore -e kes_keep=directory
+    diff -r kes-cluster/node1 host1/root/etc/kes
+
+    step "a restore on other hosts, while one of MinIO's hosts is down"
     for number in 1 2 3; do destroy $number; done
-    directory=moved succeeds restore -e kes_package=$package
-    [ "$(pids_of minio | sort -u)" = 0 ] || fail "MinIO still runs"
+    power_off 24
+    directory=moved stops_with 'The cluster is restored.*kes_dead_hosts=10.77.0.124' restore -e kes_package=$package --timeout 2
+    prints '^0$' on 21 systemctl show -P MainPID minio
+    directory=moved succeeds deploy "${restart[@]}" -e kes_dead_hosts=10.77.0.124
+    reads old new1
+    power_on 24
     directory=moved succeeds deploy "${restart[@]}"
     start_client
     check_minio

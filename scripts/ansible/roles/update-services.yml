@@ -1,6 +1,7 @@
 # One pass over the hosts of the backup job and of MinIO, which the playbooks import. `kes cluster deploy-step` makes all decisions.
 #
 #     kes_first_stage   the stage to begin with. An empty one only reports the hosts that have failed in the stage `stop`
+#     kes_error_prefix  text before the error of a host
 #     kes_batch         how many hosts are changed at once
 ---
 - name: Update the hosts of the backup job and of MinIO

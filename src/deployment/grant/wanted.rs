@@ -238,6 +238,12 @@ fn choose_rules(
     has_rights_flags: bool,
 ) -> Result<WritePolicyRequest, &'static str> {
     let Some(policy) = policy else {
+        if !has_rights_flags {
+            return Err(
+                "no keys specified, and the application is new or was revoked; use '--keys' with its \
+                        '--preset', or '--preset admin' or '--preset monitor'",
+            );
+        }
         return rules_of_preset(preset, keys, kv);
     };
 

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::conflicts::resolve_conflicts;
-use self::member_checks::{check_members, check_new_hosts};
+use self::member_checks::{check_free_for_restore, check_members, check_new_hosts};
 use super::connections;
 use super::host::{Host, SecretText};
 use super::nodes::Nodes;
@@ -210,6 +210,10 @@ fn resolve_and_check_files(
     let keeps_host_files = request.keep == "hosts";
     if !keeps_host_files && let Some(cluster) = cluster {
         check_new_hosts(hosts, &cluster.status)?;
+    }
+
+    if !keeps_host_files && Deployed::read(nodes.directory)?.awaits_restore {
+        hosts.iter().try_for_each(check_free_for_restore)?;
     }
 
     let replaced = resolve_conflicts(hosts, &request.keep)?;

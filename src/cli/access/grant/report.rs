@@ -199,6 +199,8 @@ impl Grant<'_> {
         let application = Application::named(self.name)?;
         let variable = match application {
             Application::Minio if plan.credentials.sidecar.is_none() => return None,
+            // The playbook refuses to give MinIO another default key.
+            Application::Minio if !plan.former_default_keys.is_empty() => return None,
             Application::Minio => " -e kes_restart_store=true",
             Application::Backup => "",
         };

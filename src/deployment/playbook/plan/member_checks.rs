@@ -40,6 +40,21 @@ fn check_free_for_new_node(host: &Host<'_>) -> Result<(), DeploymentError> {
     )))
 }
 
+/// Checks that `host` has no node of another directory, if this one awaits a restore. Its files
+/// lack the cluster's ID and the AWS KMS API, so not even `kes_keep` may give them to such a node.
+pub(super) fn check_free_for_restore(host: &Host<'_>) -> Result<(), DeploymentError> {
+    if !host.has_data || host.conflicts().is_empty() {
+        return Ok(());
+    }
+
+    Err(refused(&format!(
+        "{} has the data of a former node, which may have newer keys than the backup; see \
+         repair/recovery.md. To restore anyway, stop the nodes for good, and move the content of \
+         /var/lib/kes to a folder that you keep",
+        host.name
+    )))
+}
+
 /// Checks that the directory has an active node for each member of the cluster.
 fn check_no_member_is_missing(
     nodes: &Nodes<'_>,

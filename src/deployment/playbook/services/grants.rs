@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use keswick_base::os::files;
 use keswick_client::{Client, ClientError};
 use keswick_wire::cluster::ClusterHealth;
-use keswick_wire::error::POLICY_NOT_FOUND;
+use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use serde::Deserialize;
 
 use super::access::{Application, outdated_files};
@@ -23,6 +23,7 @@ use crate::directory::deployed::Deployed;
 use crate::directory::running_cluster::RunningCluster;
 use crate::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
 use crate::environment_file::{SERVER_CERTIFICATES, VariableSet};
+use crate::grant::credentials::API_KEY_FILE;
 use crate::playbook::report::Report;
 use crate::playbook::restart::unhealthy_members;
 use crate::playbook::steps::Steps;
@@ -41,6 +42,8 @@ pub(super) struct ClusterFacts {
     pub(super) granted: Vec<Application>,
     /// The applications that have a directory beside the deployment directory.
     pub(super) with_directory: Vec<Application>,
+    /// The applications whose directory has an API key without access.
+    pub(super) revoked: Vec<Application>,
     /// Whether the cluster keeps a removed key under the name of the default key.
     pub(super) has_removed_default_key: bool,
     /// Why not all members on live hosts can serve requests, or `None` if they can.
@@ -75,6 +78,14 @@ impl ClusterFacts {
                 Ok(_) => facts.granted.push(application),
                 Err(error) if error.is_api(404, POLICY_NOT_FOUND) => {}
                 Err(error) => return Err(failed()(error)),
+            }
+            // Ignore the error of a damaged directory, which the grant reports.
+            let key_file = application.local_folder(nodes.directory).join(API_KEY_FILE);
+            if let Ok(key) = read_api_key(&key_file)
+                && let Err(error) = client.describe_identity(key.identity().as_str()).await
+                && error.is_api(404, IDENTITY_NOT_FOUND)
+            {
+                facts.revoked.push(application);
             }
         }
         if !facts.granted.contains(&Application::Minio) {
@@ -145,6 +156,22 @@ pub(super) fn decide(
         ));
     }
 
+    if cluster.revoked.contains(&application) {
+        let way_out = if cluster.granted.contains(&application) {
+            format!(
+                "Use the latest copy of that directory, which {} on a host may be. Only if a \
+                 restore has lost this very API key, run 'kes access grant {name} --reuse'",
+                application.host_folder()
+            )
+        } else {
+            format!(
+                "The policy '{name}' is gone too. Move that directory away, and repeat the first grant with its options"
+            )
+        };
+        return Err(format!(
+            "the API key in '{name}-access' was revoked or replaced. {way_out}"
+        ));
+    }
     if cluster.with_directory.contains(&application) {
         return Ok(Grant::Repeat);
     }

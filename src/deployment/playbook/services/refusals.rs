@@ -87,7 +87,7 @@ pub(super) fn check<'a>(
 pub(super) fn inspect_all<'a>(inventory: &'a Inventory<'_>) -> Result<Vec<Minio<'a>>, String> {
     if let Some(host) = inventory.store.failed.first() {
         return Err(format!(
-            "{host} is unreachable, or has failed. Repair it, and repeat this command. To update \
+            "{host} is unreachable, has failed, or is left out by '--limit'. Correct that. To update \
              only the other hosts' sidecars, add '-e kes_dead_hosts={host}'"
         ));
     }

@@ -295,6 +295,10 @@ fn update_sidecar(tasks: &mut Tasks, request: &Request, host: &Minio<'_>, access
     match (host.is_switched(), host.report.has("sidecar")) {
         // The operator or a restore has stopped the sidecar.
         (true, false) => return,
+        // A sidecar that has reached no node since its start can't reload.
+        (true, true) if is_changed && request.may_restart && !host.report.has("sidecar-ready") => {
+            tasks.change("restart the sidecar", "restart-sidecar");
+        }
         (true, true) if is_changed => tasks.change("reload the sidecar", "reload-sidecar"),
         (false, is_running) if is_changed || !is_running => {
             tasks.change("start the sidecar", "restart-sidecar");

@@ -105,6 +105,7 @@ impl Host {
                 ["start-timer"] => self.add("timer"),
                 ["restart-sidecar" | "reload-sidecar"] => {
                     self.add("sidecar");
+                    self.add("sidecar-ready");
                     self.facts.remove("pending:reload");
                 }
                 ["restart-minio", _] => {
@@ -478,6 +479,19 @@ fn each_refusal_leaves_all_of_minios_hosts_alone() {
             "all hosts at once",
         ),
         (
+            "a replaced API key",
+            |site| site.deployed().cluster.revoked = vec![Application::Minio],
+            "Use the latest copy",
+        ),
+        (
+            "a revoked policy",
+            |site| {
+                site.deployed().cluster.revoked = vec![Application::Minio];
+                site.cluster.granted = vec![Application::Backup];
+            },
+            "is gone too",
+        ),
+        (
             "a missing directory",
             |site| site.deployed().cluster.with_directory.clear(),
             "'minio-access' is not beside",
@@ -841,6 +855,19 @@ fn a_later_run_does_the_least_that_is_needed() {
 }
 
 #[test]
+fn a_changed_sidecar_that_reaches_no_node_is_restarted() {
+    let mut site = Site::new();
+    site.deployed().minio[0].facts.remove("sidecar-ready");
+    site.files.insert("sidecar.yml", "other nodes".to_owned());
+
+    let reported = site.run();
+    assert!(
+        reported.contains("m1: restart the sidecar") && reported.contains("m2: reload the sidecar")
+    );
+    assert!(!reported.contains("restart minio"));
+}
+
+#[test]
 fn only_an_upgrade_replaces_a_package() {
     let upgraded = |site: &mut Site, stage| {
         let hosts = site.plan(stage).hosts.into_iter();
@@ -873,6 +900,7 @@ fn a_restore_stops_minio_only_for_empty_nodes_of_a_lost_cluster() {
     assert_eq!(site.run_from(Stage::Stop), "");
 
     site.deployed().minio[1].is_down = true;
+    site.minio[0].facts.remove("sidecar-ready");
     assert_eq!(site.run_from(Stage::Stop), "m1: stop minio and its sidecar");
     site.minio[0].add("sidecar-ready");
     assert!(

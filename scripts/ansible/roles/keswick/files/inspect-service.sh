@@ -43,7 +43,7 @@ print_unit() { # UNIT
 ! { systemctl is-active --quiet kes-backup.timer && systemctl is-enabled --quiet kes-backup.timer; } || echo timer
 ! systemctl is-active --quiet kes-sidecar@minio || echo sidecar
 for mark in reload restart; do [ ! -e /run/kes-playbook/$mark ] || echo pending:$mark; done
-[ "$1" != stop ] || ! as_client root minio status --check ready >/dev/null 2>&1 || echo sidecar-ready
+case $1 in sidecars | stop) ! as_client root minio status --check ready >/dev/null 2>&1 || echo sidecar-ready ;; esac
 
 # The name of each copy begins with the ID of its cluster.
 [ ! -d /var/lib/kes-backup ] || find -L /var/lib/kes-backup -name 'kes-*.snapshot*' -printf '%f\n' | cut -d - -f 2 | sort -u | sed s/^/copies:/

@@ -187,3 +187,46 @@ fn an_upgrade_stops_for_a_configuration_that_the_new_release_refuses() {
         expected: "node2 would not start again",
     }]);
 }
+
+#[test]
+fn a_directory_for_a_restore_never_overwrites_a_node_that_has_data() {
+    let for_restore = || {
+        let mut deployment = Deployment::healthy();
+        deployment.request.keep = "directory".to_owned();
+        Deployed::edit(deployment.directory.path(), |deployed| {
+            deployed.awaits_restore = true
+        })
+        .unwrap();
+        deployment
+    };
+    fn change_host(deployment: &mut Deployment) {
+        let config = config("node2") + "  id: '01'\n";
+        deployment.hosts[1]
+            .files
+            .insert(CONFIG_FILE.to_owned(), config);
+    }
+
+    check_table_from(
+        for_restore,
+        &[
+            Case {
+                name: "a node of the former cluster",
+                change: change_host,
+                expected: "refused: node2 has the data of a former node",
+            },
+            Case {
+                name: "its data was moved away",
+                change: |deployment| {
+                    change_host(deployment);
+                    deployment.hosts[1].state = "package";
+                },
+                expected: "node2 [write config.yml; start]",
+            },
+            Case {
+                name: "the nodes of an interrupted restore",
+                change: |_| {},
+                expected: "node2 []",
+            },
+        ],
+    );
+}
