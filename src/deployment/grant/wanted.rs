@@ -240,8 +240,8 @@ fn choose_rules(
     let Some(policy) = policy else {
         if !has_rights_flags {
             return Err(
-                "no keys specified, and the application is new or was revoked; use '--keys' with its \
-                        '--preset', or '--preset admin' or '--preset monitor'",
+                "no keys specified, and the application is new or was revoked; use '--keys' with \
+                 its '--preset', or '--preset admin' or '--preset monitor'",
             );
         }
         return rules_of_preset(preset, keys, kv);

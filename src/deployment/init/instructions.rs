@@ -117,8 +117,8 @@ pub(super) fn restore_instructions(
             save_id_step(directory)
         ),
         (None, Some(file)) => format!(
-            "Deploy the cluster and restore {file}, with the path of the .deb or .rpm package:\n\n    \
-             {} -e kes_package=FILE\n",
+            "Deploy the cluster and restore {file}, with the path of the .deb or .rpm \
+             package:\n\n    {} -e kes_package=FILE\n",
             playbook_command(directory, "restore")
         ),
         (None, None) => format!(

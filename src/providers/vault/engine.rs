@@ -122,7 +122,8 @@ impl Engine {
             MountLookup::Found { id } if is_replacement(&id) => Err(failed(format!(
                 "the engine '{}' is not the one that was opened: it was disabled and enabled \
                      again, which deleted its keys; restore them from a backup of Vault, or \
-                     restart the server with `allow_missing_keys` to use the new engine without them",
+                     restart the server with `allow_missing_keys` to use the new engine without \
+                     them",
                 self.name
             ))),
             MountLookup::Found { id } => {

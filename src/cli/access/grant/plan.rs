@@ -45,8 +45,8 @@ pub(super) struct Plan {
     pub(super) former_default_keys: BTreeSet<String>,
     /// Whether a policy of the application's name exists.
     pub(super) has_policy: bool,
-    /// Whether the application has clients, but its directory is not here. It then gets no further API
-    /// key, and no files are written.
+    /// Whether the application has clients, but its directory is not here. It then gets no further
+    /// API key, and no files are written.
     pub(super) changes_only_rules: bool,
     /// The changes of the policy in words. If there are none, the policy is not written.
     pub(super) rule_changes: Vec<String>,

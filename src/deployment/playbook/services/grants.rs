@@ -165,7 +165,8 @@ pub(super) fn decide(
             )
         } else {
             format!(
-                "The policy '{name}' is gone too. Move that directory away, and repeat the first grant with its options"
+                "The policy '{name}' is gone too. Move that directory away, and repeat the first \
+                 grant with its options"
             )
         };
         return Err(format!(

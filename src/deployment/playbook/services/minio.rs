@@ -1,7 +1,7 @@
 //! MinIO's service on one host: its variables now, and after the playbook has written its settings.
 //!
-//! For each of MinIO's units, the report has the fact `unit:UNIT`, and further facts and files whose
-//! names begin with `UNIT/`. A *key variable* is one that gives MinIO a key or a key server.
+//! For each of MinIO's units, the report has the fact `unit:UNIT`, and further facts and files
+//! whose names begin with `UNIT/`. A *key variable* is one that gives MinIO a key or a key server.
 
 use std::collections::BTreeMap;
 

@@ -43,7 +43,8 @@ pub(super) struct KeyProof {
     pub(super) refusal: String,
 }
 
-/// Checks that MinIO's hosts may get the credentials of `access`. Its error says why there are none.
+/// Checks that MinIO's hosts may get the credentials of `access`, whose error says why there are
+/// no credentials.
 pub(super) fn check<'a>(
     inventory: &'a Inventory<'_>,
     cluster: &ClusterFacts,
@@ -87,8 +88,8 @@ pub(super) fn check<'a>(
 pub(super) fn inspect_all<'a>(inventory: &'a Inventory<'_>) -> Result<Vec<Minio<'a>>, String> {
     if let Some(host) = inventory.store.failed.first() {
         return Err(format!(
-            "{host} is unreachable, has failed, or is left out by '--limit'. Correct that. To update \
-             only the other hosts' sidecars, add '-e kes_dead_hosts={host}'"
+            "{host} is unreachable, has failed, or is left out by '--limit'. Correct that. To \
+             update only the other hosts' sidecars, add '-e kes_dead_hosts={host}'"
         ));
     }
 
@@ -202,7 +203,8 @@ fn check_key(
         }
         Err(format!(
             "MinIO on {} has the default key '{present}', but 'minio-access' has '{key}'. Repeat \
-             'kes access grant minio' with '--default-key {present}', and with that key in '--keys'",
+             'kes access grant minio' with '--default-key {present}', and with that key in \
+             '--keys'",
             host.name
         ))
     };

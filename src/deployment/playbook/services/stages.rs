@@ -237,8 +237,8 @@ fn set_up_backup(
         .map_err(|problem| format!("The backup job is left alone: {problem}"))?;
     if report.has("node") {
         return Err(
-            "This host has a root key or a node's data. For the backup, choose a machine \
-                    that is not lost with the cluster"
+            "This host has a root key or a node's data. For the backup, choose a machine that is \
+             not lost with the cluster"
                 .to_owned(),
         );
     }
