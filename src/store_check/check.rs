@@ -178,7 +178,7 @@ impl<'a> StoreCheck<'a> {
             rule_additions: BTreeMap::new(),
         };
         if options.add_rules {
-            Box::pin(new_rules::add(&store, &mut report, &options)).await;
+            Box::pin(new_rules::add(&store, &mut report, options)).await;
         }
         Ok(conclude(report, problem_file, journal)?)
     }

@@ -194,7 +194,7 @@ fn a_directory_for_a_restore_never_overwrites_a_node_that_has_data() {
         let mut deployment = Deployment::healthy();
         deployment.request.keep = "directory".to_owned();
         Deployed::edit(deployment.directory.path(), |deployed| {
-            deployed.awaits_restore = true
+            deployed.awaits_restore = true;
         })
         .unwrap();
         deployment
