@@ -55,6 +55,6 @@ fn ranges_of_servers_are_expanded_as_in_minio() {
 
 #[test]
 fn the_handbook_has_the_settings_of_the_playbook() {
-    let page = include_str!("../../../docs/deploy/sidecar.md").replace("\n   ", "\n");
+    let page = include_str!("../../../../docs/deploy/sidecar.md").replace("\n   ", "\n");
     assert!(page.contains(DROP_IN));
 }
