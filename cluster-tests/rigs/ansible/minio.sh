@@ -1,5 +1,6 @@
 # shellcheck shell=bash disable=SC2154 # hosts.sh and the caller set the variables
 # Functions for a distributed MinIO on hosts 21 to 24 of hosts.sh, and for a client of it. `minio` is the path of its program.
+: "${KES_ISOLATED:?}"
 minio_hosts=(21 22 23 24)
 export MC_HOST_store=http://admin:test-password@10.77.0.121:9000
 
