@@ -31,7 +31,7 @@ play() { # NAME ARGUMENT...
     ansible-playbook -i "${directory:-kes-cluster}/inventory.yml" "unpacked/usr/share/keswick/ansible/$1.yml" -vvv --diff \
         -e kes_pause=0 "${@:2}" </dev/null 2>&1 | tee -a all.log >last.log
 }
-last_lines() { grep -E '^(fatal|\[ERROR|[^ ]+ +: ok=)|"(msg|stderr)": "[^"]' last.log | grep -v 'All items' | tail -n 24 | cut -c 1-700; }
+last_lines() { grep -E '^(fatal|\[ERROR|[^ ]+ +: ok=)|"(msg|stderr)": "[^"]' last.log | grep -v 'All items\|end_host' | tail -n 24 | cut -c 1-700; }
 succeeds() { play "$@" || fail "$*: $(last_lines)"; }
 stops_with() { # PATTERN NAME ARGUMENT...
     ! play "${@:2}" && grep -Eq -- "$1" last.log || fail "${*:2} has not stopped with '$1': $(last_lines)"
