@@ -47,6 +47,8 @@ impl Operator<'_> {
             ("kes init", format!("kes init --port {api}")),
             (&format!("\":{api}"), format!("\"127.0.0.1{node}:{api}")),
             (&format!("\":{peers}"), format!("\"127.0.0.1{node}:{peers}")),
+            // Only a playbook would contact the hosts of the backup and of MinIO.
+            (".example.org", ".invalid".to_owned()),
             (":7373", format!(":{api}")),
             (":7374", format!(":{peers}")),
             (" -o kes -g kes", String::new()),

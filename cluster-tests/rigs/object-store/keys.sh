@@ -58,9 +58,11 @@ reads "without version 1" after
 restart_store
 has_users || fail "the users of the store are gone"
 
-step "the default key is removed, and the store creates another one"
+step "the default key is removed, and only the admin can create another one"
 stop "$store"
 "$kes" key rm --yes "$default"
+rejects 'FATAL.*KMS' timeout 60 "$minio" server "$work/data" --address "127.0.0.1:$((first + 5))"
+"$kes" key create --yes "$default"
 start_store
 put new
 [ "$(hmac)" != "$root" ] || fail "the key is the same"
