@@ -111,7 +111,9 @@ interruptions() {
     prints 'deploy.yml -e kes_package' kes cluster add --files-only --host 10.77.0.14 node4
     succeeds deploy -e kes_package=$package
     [ "$before" = "$(pids_of minio kes-sidecar@minio)" ] || fail "a service was restarted"
-    retry 60 prints 10.77.0.14:7373 ip netns exec host24 ss -Htn
+    for number in 1 2 3; do ip -n host24 route add unreachable 10.77.0.1$number; done
+    MC_HOST_store=http://alice:alice-secret@10.77.0.124:9000 retry 60 mc cat store/invoices/new1
+    ip -n host24 route flush type unreachable
     grep -q 10.77.0.14 host6/root/etc/kes-access/backup/service.env
 
     step "a revoked API key stays revoked, and a new one needs a restart"
