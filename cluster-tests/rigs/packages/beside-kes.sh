@@ -97,7 +97,7 @@ add_foreign_files() {
     install released-kes "$disk/usr/local/bin/kes"
     run <<'END'
 id kes >/dev/null 2>&1 || useradd --system --no-user-group kes
-install -d -o kes -m 0750 /etc/kes /var/lib/kes /var/backups/kes
+install -d -o kes -m 0750 /etc/kes /var/lib/kes /var/backups/kes /var/log/kes
 install -o kes -m 0600 node1/* /etc/kes
 mv /etc/kes/config.yml /etc/kes/config.yaml
 END
