@@ -391,11 +391,13 @@ def default_key(site: Site) -> None:
     """MinIO starts after its default key was replaced, and after its former default key was removed."""
     shell("mc encrypt set sse-s3 store/auto")
     client.put("auto/sse-s3")
-    # Let MinIO create its default key again.
+    # Even with the right to create its default key, MinIO cannot replace the removed one.
     shell("kes policy show --json minio | jq '{allow}' >minio.json; kes policy create --force minio minio.json")
     shell("kes key edit --deletion-allowed true minio-default; kes key rm --yes minio-default")
     Report("store/rule").finding("store_key_unusable")
+    assert not site.store.restart(), "MinIO has replaced its key"
 
+    shell("kes key create --yes minio-default")
     restart(site.store)
     report = Report("store/auto").expect("store_config_unreadable", "store_key_replaced", "store_key_unprotected", "unreadable_objects")
     report.follow("store_key_replaced")
