@@ -43,12 +43,14 @@ impl Operator<'_> {
                 )
             })
             .collect::<Vec<_>>();
+        // These hosts only go into the inventory, because this test runs no playbook.
+        for host in ["backup", "minio1", "minio2", "minio3", "minio4"] {
+            places.push((format!("{host}.example.org"), format!("{host}.invalid")));
+        }
         for (there, here) in [
             ("kes init", format!("kes init --port {api}")),
             (&format!("\":{api}"), format!("\"127.0.0.1{node}:{api}")),
             (&format!("\":{peers}"), format!("\"127.0.0.1{node}:{peers}")),
-            // Only a playbook would contact the hosts of the backup and of MinIO.
-            (".example.org", ".invalid".to_owned()),
             (":7373", format!(":{api}")),
             (":7374", format!(":{peers}")),
             (" -o kes -g kes", String::new()),

@@ -228,13 +228,12 @@ def move_keys_into_cluster() -> None:
 
 
 def return_to_kes(site: Site, old_kes: OldKes) -> None:
-    """Goes back from the end of the move. Vault must keep its copy of a key that the cluster has deleted."""
+    """Goes back from the cut-over. Vault must keep its copy of a key that the cluster has deleted."""
     shell("kes key rm --yes minio-unused; kes key create minio-later")
     site.uploads["no-rule/later"] = site.clients[0].put("no-rule/later", {ENCRYPTION: "aws:kms", KEY_ID: "minio-later"})
 
     [prefix] = re.findall(r"prefix, such as `(.*?)`", (PAGES / "operate/migration.md").read_text())
-    move.disconnect(None)
-    shell(f"sed -i 's,prefix: kes$,prefix: {prefix},' old.yml keystore.yml")
+    shell(f"sed -i 's,prefix: kes$,prefix: {prefix},' old.yml kes-cluster/*/config.yml; kes reload")
     move.migrate_back()
     shell("vault kv get kv/kes/minio-unused")
 

@@ -84,12 +84,17 @@ def cut_over() -> None:
     shell("kes cluster snapshot save moved-$(date +%s).snapshot")
 
 
-def migrate_back() -> None:
-    """Undoes steps 5 and 4."""
-    Path("moved-keys.txt").rename("first-moved-keys.txt")
+def reconnect_vault() -> None:
+    """Undoes step 5."""
     shell("""for file in kes-cluster/node*/config.yml; do sed -i '/^cluster:/a\\  migrate: true' $file; cat keystore.yml >>$file; done
         kes reload""")
+    # The migration is refused at first. Run the command that the refusal names.
     shell(attempt("kes cluster migrate to-keystore").stderr.partition("with: ")[2])
+
+
+def migrate_back() -> None:
+    """Undoes step 4 after its cut-over."""
+    Path("moved-keys.txt").rename("first-moved-keys.txt")
     shell("kes cluster migrate to-keystore")
     until_complete()
     shell(block("kes cluster migrate cut-over", "operate/migration.md"))
@@ -215,6 +220,7 @@ class Move:
         with self.step("step 5, and the way back from there"):
             disconnect(None)
             self.use_new_key("minio-after-cut-over")
+            reconnect_vault()
             migrate_back()
 
         self.old_kes.start()

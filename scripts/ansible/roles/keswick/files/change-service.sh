@@ -30,7 +30,7 @@ replace() { # PATH BASE64 COMMAND...
 give_to_kes() { chown kes:kes "$2" && chmod "$1" "$2"; } # MODE FILE
 copy_access() { chown --reference "$1" "$2" && chmod --reference "$1" "$2"; } # MODEL FILE
 
-# Ends a job that is running, because it may have the former credentials or servers.
+# Runs the backup job. A job that is running is stopped first, because it may have the former credentials or servers.
 back_up() {
     systemctl restart kes-backup.service 2>/dev/null || fail "The backup job has failed: $(journalctl --unit kes-backup --lines 2 --output cat)"
 }
