@@ -29,9 +29,9 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ("guide/access.md", "", CLIENTS),
     ("guide/keys.md", "", CLIENTS),
     ("guide/run.md", "ansible-playbook", PLAYBOOK),
-    ("guide/run.md", "rsync ", PLAYBOOK),
     ("guide/restore.md", "", PLAYBOOK),
     ("operate/backup.md", "for node in", PLAYBOOK),
+    ("operate/backup.md", "folder=", PLAYBOOK),
     ("operate/root-key.md", "kes cluster root-key new", PLAYBOOK),
     ("operate/upgrades.md", "ansible-playbook", PLAYBOOK),
     (

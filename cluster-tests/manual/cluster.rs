@@ -307,7 +307,6 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
 /// Returns the replacements for a restore of the file `snapshot`, with the directory `kept/kes-cluster`.
 pub(super) fn kept_places(snapshot: &str) -> Vec<(String, String)> {
     let places = [
-        ("/mnt/safe/2026-12-01-120000", "kept"),
         ("/mnt/backup/kes-2026-12-01", snapshot),
         ("/mnt/backup", snapshot),
     ];
@@ -321,16 +320,25 @@ fn rehearse_restore(real: &Reader<'_>) {
     let mut reader = Reader::new(real.manual);
     reader.places = vec![
         (
-            "kes init".to_owned(),
-            format!("kes init --port {}", free_ports(2)),
+            "kes init --root-key".to_owned(),
+            format!("kes init --port {} --root-key", free_ports(2)),
+        ),
+        (
+            "--from /mnt/backup".to_owned(),
+            "<stored --from folder".to_owned(),
         ),
         ("/mnt/backup".to_owned(), "kes-2*".to_owned()),
     ];
+    // These nodes were not made by `kes init`, so write a directory with their root key.
     reader.assert_works(&format!(
-        "cp '{}'/{{node1/root.key,backups/kes-2*}} .",
-        real.run.dir().display()
+        "cp '{}'/{{node1/root.key,backups/kes-2*}} .; mkdir folder admin; cd admin
+        kes init --root-key ../root.key; kes cluster save-id --id {}
+        kes recovery-key new; mv kes-cluster/recovery.key ../stored; kes recovery-key confirm <../stored
+        kes backup --only-directory ../folder; cd ..",
+        real.run.dir().display(),
+        "0".repeat(32)
     ));
-    reader.run_block("operate/restore.md", "kes init --root-key");
+    reader.run_block("operate/restore.md", "kes init --from /mnt/backup");
     assert!(
         reader
             .run_block("operate/restore.md", ". rehearsal/admin.env")

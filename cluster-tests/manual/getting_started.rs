@@ -87,7 +87,7 @@ fn restore(reader: &mut Reader<'_>) {
     reader.stop_servers();
     reader.assert_works("mkdir kept; mv kes-cluster kept");
     reader.places = kept_places("saved");
-    reader.run_block("guide/restore.md", "kes init --from");
+    reader.run_block("operate/restore.md", "kes init --from kept");
     for node in 1..=3 {
         reader.start_server(&format!("kes-cluster/node{node}/config.yml"));
     }

@@ -55,7 +55,8 @@ pub(super) fn follow(manual: &Manual) {
     site.reader
         .places
         .extend(super::cluster::kept_places("after.snapshot"));
-    site.reader.run_block("guide/restore.md", "kes init --from");
+    site.reader
+        .run_block("operate/restore.md", "kes init --from kept");
     site.start();
     site.reader.assert_works("kes cluster status --wait; kes cluster snapshot restore after.snapshot; kes cluster status --wait");
     site.start_with_each_way();

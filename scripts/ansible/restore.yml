@@ -3,6 +3,13 @@
 #
 #     ansible-playbook -i kes-cluster/inventory.yml restore.yml -e kes_package=FILE
 ---
+- name: Refuse an outdated directory
+  ansible.builtin.import_playbook: roles/update-services.yml
+  vars:
+    kes_first_stage: check
+    kes_only_backup: true
+    kes_is_last: false
+
 - name: Check the snapshot
   hosts: kes
   gather_facts: false
@@ -24,6 +31,7 @@
   ansible.builtin.import_playbook: roles/update-services.yml
   vars:
     kes_first_stage: stop
+    kes_is_last: false
 
 - name: Start an empty cluster
   ansible.builtin.import_playbook: roles/update-hosts.yml
@@ -37,6 +45,13 @@
     kes_job: deploy
     kes_is_continued: true
 
+- name: Save the directory
+  ansible.builtin.import_playbook: roles/update-services.yml
+  vars:
+    kes_first_stage: save
+    kes_only_backup: true
+    kes_is_last: false
+
 - name: Report the restore
   hosts: kes
   gather_facts: false
@@ -47,8 +62,8 @@
       run_once: true
       when: not ansible_check_mode
 
-- name: Report the hosts on which MinIO was not stopped
+- name: Report the hosts that were left out
   ansible.builtin.import_playbook: roles/update-services.yml
   vars:
     kes_first_stage: ""
-    kes_error_prefix: "The cluster is restored, so go on with the guide. But MinIO was not stopped here: "
+    kes_error_prefix: "The cluster is restored, so go on with the guide. But this host was left out: "

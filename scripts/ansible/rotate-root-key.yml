@@ -19,3 +19,9 @@
     kes_first_step: rotate
     kes_job: drop-former
     kes_is_continued: true
+
+- name: Save the directory
+  ansible.builtin.import_playbook: roles/update-services.yml
+  vars:
+    kes_first_stage: save
+    kes_only_backup: true

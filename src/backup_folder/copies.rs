@@ -17,6 +17,7 @@ use keswick_wire::backup::BackupListing;
 use keswick_wire::diagnosis::SnapshotState;
 
 use crate::copy;
+use crate::directory_file::Newest;
 use crate::error::BackupError;
 use crate::event::{Event, Report};
 use crate::folder::{DAMAGED_SUFFIX, Folder, SnapshotName};
@@ -135,8 +136,8 @@ impl<'a> Copies<'a> {
         self.store()
     }
 
-    /// Records that a member confirms the `newest` file, the settings of the cluster, and the
-    /// trusted certificates in `ca_file`.
+    /// Records that a member confirms the `newest` file, the settings of the cluster, the trusted
+    /// certificates in `ca_file`, and the newest directory file.
     pub(crate) fn confirm(
         &mut self,
         newest: &str,
@@ -145,6 +146,7 @@ impl<'a> Copies<'a> {
     ) -> Result<(), BackupError> {
         self.index.confirmed = Some(newest.to_owned());
         self.index.settings.clone_from(&listing.settings);
+        self.index.directory = Newest::in_folder(self.folder, &self.cluster)?.map(|file| file.stem);
         if let Some(file) = ca_file {
             self.index.trusted = certificate_digests(file);
         }
@@ -259,7 +261,10 @@ impl<'a> Copies<'a> {
     fn store(&mut self) -> Result<(), BackupError> {
         if self.index != self.stored {
             let text = serde_json::to_string_pretty(&self.index)? + "\n";
-            copy::replace(&Index::path(self.folder, &self.cluster), text.as_bytes())?;
+            copy::replace(
+                &self.folder.join(Index::name(&self.cluster)),
+                text.as_bytes(),
+            )?;
             self.stored.clone_from(&self.index);
         }
         Ok(())

@@ -3,6 +3,7 @@
 //! ```text
 //! kes-CLUSTER-TIME[.early].snapshot[.lost-keys|.unverified]   a snapshot
 //! kes-CLUSTER-TIME.names.json                                 admins and essential keys
+//! kes-CLUSTER-TIME.directory.age, .directory.json             a copy of kes-cluster
 //! kes-CLUSTER.index.json                                      digests, verdicts and settings
 //! ```
 //!
@@ -39,7 +40,7 @@ pub(crate) const DAMAGED_SUFFIX: &str = ".damaged";
 const CANDIDATES_MAX: usize = 20;
 
 /// Returns the cluster ID and the Unix time in `kes-CLUSTER-TIME`, or `None` for any other text.
-pub(crate) fn parse_stem(stem: &str) -> Option<(&str, i64)> {
+pub fn parse_stem(stem: &str) -> Option<(&str, i64)> {
     let (cluster, time) = stem.strip_prefix("kes-")?.split_once('-')?;
     let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
     let time = Offset::UTC.to_timestamp(time).ok()?.as_second();
@@ -335,7 +336,8 @@ pub fn cluster_id_in(path: &Path) -> Option<String> {
     Some(header_of(path)?.cluster_id.to_string())
 }
 
-fn header_of(path: &Path) -> Option<SnapshotHeader> {
+/// Returns the header of the snapshot at `path`, or `None` unless that is a regular file with one.
+pub fn header_of(path: &Path) -> Option<SnapshotHeader> {
     // Check the type before opening the path, because reading a pipe could block or consume it.
     path.metadata().ok().filter(fs::Metadata::is_file)?;
     SnapshotHeader::read(&mut File::open(path).ok()?).ok()

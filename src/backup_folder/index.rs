@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use keswick_base::os::files::{self, FileError};
 use keswick_crypto::tls::authority::has_keswick_issuer;
@@ -22,9 +22,12 @@ pub struct Index {
     /// Name of the newest file that a member has confirmed.
     pub(crate) confirmed: Option<String>,
     /// Digests of the settings on which the members must agree, at the last confirmation.
-    pub settings: BTreeMap<String, String>,
+    pub(crate) settings: BTreeMap<String, String>,
     /// Digests of the authorities and certificates from `kes` that the job has trusted then.
-    pub trusted: BTreeSet<String>,
+    pub(crate) trusted: BTreeSet<String>,
+    /// Start of the name of the newest directory file that the job has seen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<String>,
     /// The files by their names.
     pub(crate) files: BTreeMap<String, IndexedFile>,
 }
@@ -50,8 +53,28 @@ impl IndexedFile {
 }
 
 impl Index {
-    pub(crate) fn path(folder: &Path, cluster: &str) -> PathBuf {
-        folder.join(format!("kes-{cluster}.index.json"))
+    pub(crate) fn name(cluster: &str) -> String {
+        format!("kes-{cluster}.index.json")
+    }
+
+    /// Names what differs from the digests of a directory's `settings` and `trusted` certificates.
+    /// Returns `None` if no difference is known.
+    pub fn differences<'a>(
+        &self,
+        settings: impl IntoIterator<Item = (&'a String, &'a String)>,
+        trusted: &BTreeSet<String>,
+    ) -> Option<String> {
+        let mut differing = settings
+            .into_iter()
+            .filter(|(name, digest)| self.settings.get(*name).is_some_and(|own| own != *digest))
+            .map(|(name, _)| format!("`{name}`"))
+            .collect::<BTreeSet<_>>();
+
+        // Clients such as the job would reject a cluster that is restored from that directory.
+        if !trusted.is_empty() && !self.trusted.is_empty() && trusted.is_disjoint(&self.trusted) {
+            differing.insert("certificate authority".to_owned());
+        }
+        (!differing.is_empty()).then(|| Vec::from_iter(differing).join(", "))
     }
 
     /// Reads the index of `cluster`. A missing or damaged one counts as empty. A damaged one is
@@ -61,7 +84,7 @@ impl Index {
         cluster: &str,
         warn: impl FnOnce(String),
     ) -> Result<Self, FileError> {
-        let path = Self::path(folder, cluster);
+        let path = folder.join(Self::name(cluster));
         let content = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
             result => result.map_err(files::failed("read", &path))?,

@@ -6,6 +6,7 @@
 //! acceptable lag. Otherwise the next attempt requests a newer snapshot.
 //!
 //! With each listing, the job reports which content it holds. That tells the cluster of a success.
+//! If the recovery key could not restore the backup, the job copies everything, and then fails.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -23,6 +24,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::copies::Copies;
 use crate::copy;
+use crate::directory_file;
 use crate::error::BackupError;
 use crate::event::{Event, Report};
 use crate::folder::{Folder, SnapshotName, is_cluster_id};
@@ -31,6 +33,16 @@ use crate::names;
 
 /// Interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Name of the variable which tells the job that its folder must have a directory file.
+pub const EXPECTS_DIRECTORY: &str = "KES_BACKUP_EXPECTS_DIRECTORY";
+
+/// Content digest that matches no snapshot, so that the cluster shows the backup as late. A job
+/// that reports no digest would never be overdue.
+const NOT_RESTORABLE: &str = "not-restorable";
+
+/// Writes a directory file for the cluster with this ID, or returns why that has failed.
+pub type SaveDirectory<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 
 /// What a member has confirmed.
 pub struct Success {
@@ -49,6 +61,8 @@ pub struct Job<'a> {
     /// File with the certificates that `client` trusts, or `None` if it trusts those of the system.
     ca_file: Option<&'a Path>,
     report: Report<'a>,
+    /// Whether the job fails if the folder has no directory file.
+    pub expects_directory: bool,
     /// Names of the files that this run has added.
     pub added: Vec<String>,
     /// Why the last attempt has not copied some files.
@@ -75,6 +89,7 @@ impl<'a> Job<'a> {
             folder,
             ca_file,
             report,
+            expects_directory: false,
             added: Vec::new(),
             copy_errors: Vec::new(),
             has_missed_file: false,
@@ -84,11 +99,15 @@ impl<'a> Job<'a> {
 
     /// Copies files until the newest one is confirmed. Fails if that takes longer than `timeout`
     /// after the first attempt, or if waiting can't help.
-    pub async fn run(&mut self, timeout: Duration) -> Result<Success, BackupError> {
-        let mut result = self.attempt().await?;
+    pub async fn run(
+        &mut self,
+        timeout: Duration,
+        save: SaveDirectory<'_>,
+    ) -> Result<Success, BackupError> {
+        let mut result = self.attempt(save).await?;
         // If the listing was outdated, get a new one immediately.
         if self.has_missed_file {
-            result = self.attempt().await?;
+            result = self.attempt(save).await?;
         }
 
         if let Err(reason) = &result
@@ -99,7 +118,7 @@ impl<'a> Job<'a> {
         let start = Instant::now();
         while result.is_err() && start.elapsed() < timeout {
             tokio::time::sleep(RETRY_INTERVAL).await;
-            result = self.attempt().await?;
+            result = self.attempt(save).await?;
         }
 
         for error in &self.copy_errors {
@@ -110,7 +129,10 @@ impl<'a> Job<'a> {
 
     /// Lists and copies once. The outer error ends the job. The inner error says why the backup is
     /// not complete yet, which another attempt may change.
-    async fn attempt(&mut self) -> Result<Result<Success, String>, BackupError> {
+    async fn attempt(
+        &mut self,
+        save: SaveDirectory<'_>,
+    ) -> Result<Result<Success, String>, BackupError> {
         // The cluster is usually that of the folder's newest file.
         let folder = Folder::read(self.folder)?;
         let last_cluster = folder
@@ -120,7 +142,8 @@ impl<'a> Job<'a> {
         let copies = last_cluster
             .map(|cluster| Copies::read(self.folder, cluster, self.report))
             .transpose()?;
-        let reported = copies.as_ref().and_then(held_content).map(str::to_owned);
+        let reported = copies.as_ref().and_then(|copies| self.held_content(copies));
+        let reported = reported.map(str::to_owned);
 
         let start = Instant::now();
         let newer_than = self.unconfirmed_time.take();
@@ -159,10 +182,13 @@ impl<'a> Job<'a> {
             _ => Copies::read(self.folder, &listing.cluster_id, self.report)?,
         };
 
+        // The directory comes first, because it has the root keys of the snapshots.
+        let save_result = save(&listing.cluster_id).map_err(BackupError::Refused);
+
         // Record the names of the admins and essential keys even if the copying has failed.
         let copy_result = self.copy_missing(&source, &mut copies).await;
         let record_result = self.record_names(listing);
-        copy_result.and(record_result)?;
+        copy_result.and(record_result).and(save_result)?;
         if listing.members.iter().all(|member| member.has_no_schedule) {
             return Err(incomplete(
                 "no member writes scheduled snapshots; set `cluster.snapshots`",
@@ -176,11 +202,12 @@ impl<'a> Job<'a> {
                     copies.review(listing)?;
                 }
 
-                let held = held_content(&copies);
+                let held = self.held_content(&copies);
                 if held.is_some() && held != reported.as_deref() {
                     // Ignore the error: the copy is complete, and the next run reports it too.
                     let _ = self.client.list_backup(None, held).await;
                 }
+                self.check_directory_file(&success.newest)?;
                 Ok(Ok(success))
             }
             Err(reason) => {
@@ -198,6 +225,20 @@ impl<'a> Job<'a> {
                 self.unconfirmed_time = newest.map(|newest| newest.time);
                 Ok(Err(reason + &member_errors(listing)))
             }
+        }
+    }
+
+    /// Checks that the recovery key, if the cluster has one, restores the snapshot `name`.
+    fn check_directory_file(&self, name: &str) -> Result<(), BackupError> {
+        directory_file::check(&self.folder.join(name), self.expects_directory)
+    }
+
+    /// Returns the digest of the content of the newest of the `copies`, if it is known.
+    fn held_content<'c>(&self, copies: &'c Copies<'_>) -> Option<&'c str> {
+        let newest = copies.newest()?;
+        match self.check_directory_file(&newest.name) {
+            Ok(()) => copies.content_of(newest),
+            Err(_) => Some(NOT_RESTORABLE),
         }
     }
 
@@ -388,11 +429,6 @@ impl<'a> Job<'a> {
         (self.report)(Event::Added(name.to_owned()));
         self.added.push(name.to_owned());
     }
-}
-
-/// Returns the digest of the content of the newest of the `copies`, if it is known.
-fn held_content<'a>(copies: &'a Copies<'_>) -> Option<&'a str> {
-    copies.content_of(copies.newest()?)
 }
 
 /// Returns the name that each listed file gets in the folder, oldest first, with the members that

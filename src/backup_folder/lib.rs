@@ -3,12 +3,14 @@
 //! * [`folder`] defines the names of the files, and chooses the snapshot for a restore.
 //! * [`job`] fetches the snapshots that the folder lacks, and [`prune`] deletes old copies.
 //! * [`index`] and [`names`] record what the snapshots themselves leave out.
+//! * [`directory_file`] checks the encrypted copies of the operator's `kes-cluster`.
 //!
 //! This crate never prints. It reports each [`Event`], or adds its warnings to the caller's list.
 
 mod copies;
 mod copy;
 pub mod digest;
+pub mod directory_file;
 mod error;
 mod event;
 pub mod folder;

@@ -130,7 +130,7 @@ mod tests {
             }
         }
         let text = serde_json::to_vec(&index).expect("JSON");
-        fs::write(Index::path(folder.path(), &cluster), text).expect("written");
+        fs::write(folder.path().join(Index::name(&cluster)), text).expect("written");
 
         let deleted = run(folder.path(), &drop).expect("pruned");
         let left = fs::read_dir(folder.path()).expect("a folder").count();

@@ -38,6 +38,7 @@ mod migrate;
 mod overview;
 mod policy;
 mod purge;
+mod recovery_key;
 mod reload;
 mod report;
 mod runtime;
@@ -138,6 +139,7 @@ fn unix_only_feature(command: &Command) -> Option<&'static str> {
 fn handles_stored_keys(command: &Command) -> bool {
     match command {
         Command::Init(_)
+        | Command::RecoveryKey { .. }
         | Command::Migrate(_)
         | Command::Key {
             command: KeyCommand::Import(_) | KeyCommand::ImportVault(_),
@@ -174,6 +176,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         }) => block_on_with_progress(cert::renew(args)),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Backup(args)) => backup::run(args),
+        Some(Command::RecoveryKey { command }) => recovery_key::run(command),
         Some(Command::Cluster { command }) => cluster::run(command, |args| {
             block_on(diagnose::run("kes cluster diagnose", args))
         }),

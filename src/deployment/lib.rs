@@ -2,6 +2,7 @@
 //!
 //! * [`directory`] reads and changes what `kes init` writes, and compares it with the cluster.
 //! * [`init`] writes such a directory. [`add_node`], [`save_id`] and [`renew`] change it later.
+//! * [`recovery`] saves the directory in the backup folder, for the recovery key.
 //! * [`restore`] checks a kept copy of the directory against a snapshot.
 //! * [`playbook`] plans what Ansible changes on each host, and checks the results.
 //! * [`access`] has the presets of policies, and finds out who may use which keys.
@@ -22,6 +23,7 @@ pub mod grant;
 pub mod init;
 mod notice;
 pub mod playbook;
+pub mod recovery;
 pub mod renew;
 pub mod restore;
 pub mod rights;

@@ -2,5 +2,6 @@
 
 pub(super) mod backup;
 mod backup_sequences;
+mod recovery_key;
 mod restore;
 mod snapshots;

@@ -122,7 +122,7 @@ fn the_printed_commands_for_hosts_are_those_of_the_manual() {
         .filter(|line| line.starts_with("    ") && !line.starts_with("    kes-cluster/"))
         .map(|line| line.trim_end_matches("&&").trim())
         .collect::<Vec<_>>();
-    assert_eq!(commands.len(), 3, "{printed}");
+    assert_eq!(commands.len(), 5, "{printed}");
     for command in commands {
         let is_shown = ['\n', ' ']
             .iter()

@@ -233,8 +233,34 @@ dead_host() {
     succeeds deploy
 }
 
-# Kills the playbook after each write of a root key file and after the rotation itself, and restarts a node each time.
+add_backup() {
+    [ ! -e stored.key ] || return 0
+    boot 6
+    echo 'kes_backup: {hosts: {10.77.0.16: }}' >>kes-cluster/inventory.yml
+    new_recovery_key
+    succeeds deploy -e kes_package=new.deb
+}
+
+# Restores a node on this machine from the backup folder as it is now, and from the snapshot that the job would add next.
+backup_restores() {
+    kes cluster snapshot save "lost-$1.snapshot"
+    for snapshot in "lost-$1/folder" "lost-$1.snapshot"; do (
+        mkdir "lost-$1" && cp -r host6/root/var/lib/kes-backup "lost-$1/folder"
+        kes init --from "lost-$1/folder" --recovery-key stored.key --snapshot "$snapshot" --nodes 1 --port 7500 "lost-$1/new" &>last.log
+        kes server --config "lost-$1/new/node1/config.yml" &>"lost-$1/log" &
+        # shellcheck source=/dev/null
+        . "lost-$1/new/admin.env"
+        healthy >/dev/null
+        kes cluster snapshot restore "$snapshot" &>last.log
+        prints "$(jq -r .plaintext key-first.json | tr + .)" kes key decrypt --in key-first.json key-first
+        kill $! && wait $! && rm -r "lost-$1"
+    ); done
+}
+
+# Kills the playbook after each write of a root key file and after the rotation itself. Each time, restores the backup elsewhere, and
+# restarts a node.
 rotation() {
+    add_backup
     cat >bin/interrupting-kes <<END
 #!/bin/bash
 progress() { sha256sum $work/{kes-cluster/node?,host?/root/etc/kes}/root.key; }
@@ -259,6 +285,7 @@ END
         code=0 && wait $! 2>/dev/null || code=$?
         [ $code = 137 ] || break
 
+        backup_restores $interruptions
         on $((++interruptions % 3 + 1)) systemctl restart kes
         retry 60 kes status --check ready
         healthy >/dev/null
@@ -270,12 +297,14 @@ END
     cmp new.key host1/root/etc/kes/root.key
     kes cluster snapshot save after-rotation
     for snapshot in before-rotation after-rotation; do
-        kes init --from kes-cluster --snapshot $snapshot "for-$snapshot" >/dev/null
-        prints key-first kes cluster snapshot show --key "for-$snapshot/node1/root.key" $snapshot
+        mkdir for-$snapshot
+        kes init --from host6/root/var/lib/kes-backup --recovery-key stored.key --snapshot $snapshot for-$snapshot/new >/dev/null
+        prints key-first kes cluster snapshot show --key "for-$snapshot/new/node1/root.key" $snapshot
     done
 }
 
 wrapped_keys() {
+    add_backup
     kes cluster root-key new --out plain.key
     kes cluster root-key split --key plain.key --shares 3 --threshold 2 --out split.key >shares
     changes_no_host stops_with 'deploy/key-shares.md' rotate-root-key -e kes_new_root_key=split.key
@@ -292,8 +321,12 @@ wrapped_keys() {
     service="endpoint: '$BAO_ADDR', approle: {id: $(bao read -field role_id auth/approle/role/kes/role-id), secret: $(<approle.secret)}"
     sed -i "s|^  root_key:|&\n    unseal: {bao: {vault: {$service, transit: {key: root}}}}|" kes-cluster/node?/config.yml
     kes cluster root-key wrap --config kes-cluster/node1/config.yml --key kes-cluster/node1/root.key --out wrapped
+    mv kes-cluster/node1/root.key was-plain.key
     for number in 1 2 3; do cp wrapped kes-cluster/node$number/root.key; done
     succeeds deploy
+    grep -q 'leaves out the plain text' last.log
+    age -d -i stored.key "$(printf '%s\n' host6/root/var/lib/kes-backup/*.directory.age | tail -n 1)" >opened.tar
+    grep -qFf wrapped opened.tar && ! grep -qFf was-plain.key opened.tar || fail "the backup has the plain root key"
 
     changes_no_host stops_with 'a plain root key' rotate-root-key -e kes_new_root_key=plain.key
     kes cluster root-key new --config kes-cluster/node1/config.yml --out next-wrapped
@@ -357,9 +390,7 @@ missing_routes() {
 
 restore() {
     stop_load
-    boot 6
-    echo 'kes_backup: {hosts: {10.77.0.16: }}' >>kes-cluster/inventory.yml
-    succeeds deploy -e kes_package=new.deb
+    add_backup
     kes access grant leaky --keys 'key-*' && kes access grant alice --preset admin && rm -r alice-access
     kes key rotate minio-default && echo last | mc pipe --quiet store/bucket/last
     new_data_key last
@@ -376,12 +407,11 @@ restore() {
 
     follows operate/backup.md 'Copy the audit logs'
     # The search exits with 1 if an earlier job has killed a node, because that leaves a gap in its log.
-    { kes audit search mnt/safe/audit-* || true; } >audit.txt
+    { kes audit search mnt/backup/audit-* || true; } >audit.txt
     grep -q 'create  *key-last' audit.txt
-    if ! follow guide/production.md '5. Copy the directories'; then
+    if ! follow operate/backup.md 'The recovery key'; then
         grep -q "opens only with service 'bao'" last.log
-        cp -a mnt host1/root/srv
-        prints Opened on 1 kes backup --check /srv/mnt/backup --from /srv/mnt/safe/"$(cd mnt/safe && echo 2*)"/kes-cluster --config /etc/kes/config.yml
+        prints Opened kes backup --check host6/root/var/lib/kes-backup --recovery-key stored.key --config kes-cluster/node1/config.yml
     fi
 
     for number in 1 2 3; do on $number systemctl stop kes && on $number "sh -c 'mv /var/lib/kes/data* /srv'"; done
@@ -389,13 +419,14 @@ restore() {
     kes cluster status --json | jq -e '.cluster_id == ""'
 
     for number in 1 2 3; do destroy $number && boot $number; done
-    rm -r kes-cluster
+    rm -r kes-cluster backup-access
+    mv minio-access sidecar-access
     # The other blocks need hosts with MinIO. guide.sh runs them.
     for title in '2. Fetch the backup' '3. Write the files of the nodes' '4. Restore the snapshot'; do
-        copy=$(cd mnt/safe && echo 2*) follows guide/restore.md "$title"
+        follows guide/restore.md "$title"
     done
     grep -q 'kes access grant alice --preset admin' last.log
-    follows guide/restore.md '5. Check keys and access'
+    follows guide/restore.md '5. Check the access'
     changes_no_host succeeds restore
     # shellcheck source=/dev/null
     (. leaky-access/env && ! kes key dek key-last) || fail "the revoked client is back"

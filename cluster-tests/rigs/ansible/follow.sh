@@ -10,13 +10,15 @@ blocks() { # PAGE TITLE LANGUAGE [NUMBER]...
 
 # Runs shell blocks with the hosts and paths of this test, and leaves their output in last.log. These variables are optional:
 # `edit` is a sed script for the blocks, `input` is what the reader types, and `host` is the number of the host that runs them.
+# The file stored.key stands for the reader's password manager.
 follow() { # PAGE TITLE [NUMBER]...
     local script
-    mkdir -p mnt/{backup,safe}
+    mkdir -p mnt/backup
     script=$(blocks "$1" "$2" sh "${@:3}") || exit
     script=$(sed -E "${edit:-}
         s,node([0-9])\.example\.org,10.77.0.1\1,g; s,minio([0-9])\.example\.org,10.77.0.12\1,g; s,backup\.example\.org,10.77.0.16,
-        s,2026-12-01-120000,${copy:-},g; s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,
+        s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,
+        s,^cat kes-cluster/recovery.key,& >$work/stored.key,; s,recovery-key (confirm|-),& <$work/stored.key,
         s,keswick\.deb,${package:-new.deb},; s,keswick-former\.deb,old.deb,; s,^ansible-playbook,& -e kes_pause=0," <<<"$script")
     [ -z "${host:-}" ] || script="ssh -F $work/ssh.conf 10.77.0.1$host bash -e <<'END'"$'\n'"$script"$'\nEND'
     RSYNC_RSH="ssh -F $work/ssh.conf" paste_into bash "$script" < <(printf %s "${input:-}") 2>&1 | tee -a all.log >last.log
@@ -25,6 +27,9 @@ follows() { follow "$@" || fail "$*: $(tail -n 20 last.log | cut -c 1-700)"; }
 
 # shellcheck source=/dev/null
 as_admin() { . kes-cluster/admin.env; }
+
+# Gives the directory a recovery key, or another one.
+new_recovery_key() { kes recovery-key new >/dev/null && cp kes-cluster/recovery.key stored.key && kes recovery-key confirm <stored.key; }
 
 # Runs a playbook of the package. All output is also kept, for the search for secrets.
 play() { # NAME ARGUMENT...

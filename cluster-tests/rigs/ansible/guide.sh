@@ -15,8 +15,6 @@ production=guide/production.md
 ln -s "$kes" bin/kes
 ln -s "$3" bin/mc
 
-latest_copy() { find mnt/safe -mindepth 1 -maxdepth 1 -name '2*' -printf '%f\n' | sort | tail -n 1; }
-
 installation() {
     # shellcheck disable=SC2119 # This MinIO needs no further variables.
     start_minio_hosts
@@ -59,7 +57,7 @@ production() {
     prints minio-default mc encrypt info store/invoices
     follows $production '4. Check the result' 3
     shows '^Members +3 of 3 ready'
-    follows $production '5. Copy the directories'
+    follows operate/backup.md 'The recovery key'
     shows '^  Keys +1$'
 
     retry 60 upload new
@@ -88,28 +86,87 @@ routine() {
     reads old new
 }
 
+# A client of the team, with the APIs of Vault and AWS.
+team() ( # PATH JSON | AWS-ACTION JSON
+    cd team && . ./env && set -a && . ./aws.env
+    local request=(-H "X-Vault-Token: $VAULT_TOKEN" "$VAULT_ADDR/v1/transit/$1")
+    [[ $1 == */* ]] || request=(--aws-sigv4 "aws:amz:$AWS_REGION:kms" --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY"
+        -H "X-Amz-Target: TrentService.$1" -H 'Content-Type: application/x-amz-json-1.1' "$VAULT_ADDR")
+    curl -sS --fail-with-body --cacert servers.crt --data "$2" "${request[@]}"
+)
+
+# Changes the directory in each way that a restore must know of. No step makes a copy of it.
+changes() {
+    follows guide/access.md '1. Create a key and grant access'
+    follows guide/access.md '3. Turn on the APIs of Vault and AWS'
+    mv billing-access team
+    team encrypt/billing-invoices '{"plaintext": "aGVsbG8="}' | jq .data >vault.json
+    team Encrypt '{"KeyId": "billing-invoices", "Plaintext": "aGVsbG8="}' | jq '{CiphertextBlob}' >aws.json
+
+    step "a colleague gets the directory, and adds a member"
+    mkdir colleague
+    kes init --from host6/root/var/lib/kes-backup --recovery-key stored.key --running colleague/kes-cluster
+    boot 4
+    kes cluster add --directory colleague/kes-cluster --files-only --host 10.77.0.14 node4 >/dev/null
+    directory=colleague/kes-cluster succeeds deploy -e kes_package=$package
+
+    step "each playbook refuses the first copy"
+    kes cluster root-key new --out refused.key
+    sha256sum kes-cluster/*.json {kes-cluster/node?,host?/root/etc/kes}/* >before
+    for name in deploy upgrade rotate-root-key; do
+        stops_with 'is outdated: another copy' $name -e "kes_package=$package kes_new_root_key=refused.key"
+    done
+    sha256sum --check --quiet before
+    mv kes-cluster/admin.apikey . && rm -r kes-cluster {minio,backup}-access
+    kes init --from host6/root/var/lib/kes-backup --recovery-key stored.key --running
+    mv admin.apikey kes-cluster && as_admin
+
+    step "a new root key waits for the backup machine"
+    power_off 6
+    stops_with 'the backup folder lacks root key' rotate-root-key -e kes_new_root_key=refused.key --timeout 2
+    ! grep -qFf refused.key host?/root/etc/kes/root.key || fail "a node has a key that the backup lacks"
+    power_on 6
+
+    step "another recovery key, and a rotation"
+    mv stored.key former.key && new_recovery_key
+    follows operate/root-key.md 'Rotate the root key'
+    kes key rotate minio-default
+    retry 60 upload rotated
+    retry 240 prints 'with all keys' kes overview
+    prints '^Members +4 of 4 ready' kes overview
+    follows operate/backup.md 'The recovery key'
+    rejects 'does not open the latest' kes backup --check host6/root/var/lib/kes-backup --recovery-key former.key
+
+    step "Debian's age and tar open the file, and no host has the recipient"
+    mkdir opened
+    age -d -i stored.key "$(printf '%s\n' host6/root/var/lib/kes-backup/*.directory.age | tail -n 1)" | tar -xC opened
+    diff -r {.,opened}/kes-cluster/node4
+    ! grep -rqF "$(age-keygen -y stored.key)" host*/upper opened all.log || fail "the recipient has left the directory"
+}
+
 restore() {
-    local copy
-    copy=$(latest_copy)
-    for number in 1 2 3; do destroy $number && boot $number; done
-    rm -r kes-cluster {minio,backup}-access
+    for number in 1 2 3 4; do destroy $number && boot $number; done
+    rm -r kes-cluster {minio,backup}-access colleague opened {new,refused,former}.key mnt
     unset KES_SERVER KES_CA_FILE KES_API_KEY
 
     follows guide/restore.md '2. Fetch the backup'
     follows guide/restore.md '3. Write the files of the nodes'
     follows guide/restore.md '4. Restore the snapshot'
     [ "$(pids_of minio kes-sidecar@minio | sort -u | xargs)" = 0 ] || fail "MinIO still runs"
-    follows guide/restore.md '5. Check keys and access'
+    follows guide/restore.md '5. Check the access'
     as_admin
 
     follows guide/restore.md '6. Start MinIO'
     shows '^No problems found'
-    follows guide/restore.md '7. Copy the directories'
-    MC_HOST_store=http://alice:alice-secret@10.77.0.123:9000 reads old new
+    MC_HOST_store=http://alice:alice-secret@10.77.0.123:9000 reads old new rotated
+    prints aGVsbG8= team decrypt/billing-invoices @../vault.json
+    prints aGVsbG8= team Decrypt @../aws.json
     on 6 systemctl start kes-backup
+    follows operate/backup.md 'The recovery key'
+    kes overview
 }
 
-for part in installation production routine restore; do
+for part in installation production routine changes restore; do
     step $part
     $part
 done
@@ -118,4 +175,6 @@ step "every block was followed"
 awk '/^ *```/ { in_block = !in_block; code = in_block && $1 != "```text"; indent = index($0, "`"); next }
     code { print substr($0, indent) }' "$root"/src/docs/guide/{production,run,restore}.md >wanted
 ! grep -vxFf followed wanted || fail "nothing has followed these lines"
+count() { awk '/^```sh/, /^```$/' "$root/src/docs/$1" | grep -c '^[^ `]'; } # PAGE
+[ "$(count $production)" -le 11 ] && [ "$(count guide/restore.md)" -le 7 ] || fail "the guide has too many commands"
 step "all of it works"

@@ -82,6 +82,12 @@ interruptions() {
     done
     [ ! -e minio-access ] && [ ! -e host6/root/usr/bin/kes ] || fail "the check has made changes"
 
+    step "an unconfirmed recovery key blocks the first switch"
+    mv stored.key confirmed.key
+    jq '.unconfirmed = .recipient | .recipient = null' kes-cluster/recovery.json >record && mv record kes-cluster/recovery.json
+    refuses 'not confirmed'
+    mv confirmed.key stored.key && kes recovery-key confirm <stored.key
+
     interrupt before backup 21
     interrupt after backup 22
     interrupt before sidecars 23
@@ -246,6 +252,13 @@ hand_made() {
     [ "$before" = "$(pids_of minio)" ] || fail "the upgrade has restarted MinIO"
     changes_no_store succeeds upgrade -e kes_package=$package "${restart[@]}"
     check_minio
+
+    step "the cluster gets a recovery key"
+    prints 'there is no recovery key' kes overview
+    new_recovery_key
+    changes_no_store succeeds deploy
+    follows operate/backup.md 'The recovery key'
+    ! kes overview | grep 'recovery key\|backup folder' || fail "the overview misses the key"
 
     step "a restore leaves the MinIO of a working cluster alone"
     on 6 systemctl start kes-backup

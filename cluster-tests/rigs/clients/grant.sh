@@ -56,7 +56,6 @@ boto3=(python "$root/cluster-tests/rigs/clients/python/with_grant.py" boto3)
 step "the cluster and the directories that guide/production.md leaves"
 pack "$1" keswick.deb
 dpkg-deb --extract keswick.deb unpacked
-mkdir -p mnt/safe
 for number in 1 2 3; do boot $number; done
 kes init --hosts 10.77.0.11,10.77.0.12,10.77.0.13 >/dev/null
 prints 'node3 .* failed=0' ansible-playbook -i kes-cluster/inventory.yml unpacked/usr/share/keswick/ansible/deploy.yml \
@@ -96,7 +95,6 @@ cp billing-access/aws.env former-aws.env
 follow '6. Hand over the credentials' >/dev/null
 grep -qx VAULT_CACERT=/etc/billing-access/servers.crt billing-access/service.env
 grep -qx AWS_CA_BUNDLE=/etc/billing-access/servers.crt billing-access/aws.env
-cmp billing-access/apikey mnt/safe/*/billing-access/apikey
 prints '^billing .* decrypt,describe,encrypt,generate,rewrap' follow '7. See and change who has access' 1
 follow '7. See and change who has access' 2 >/dev/null
 wait_for client env "${bao[@]}" encrypt receipts c2VjcmV0 >/dev/null

@@ -16,9 +16,10 @@ if [ "$EUID" = 0 ]; then
     exec setpriv --reuid alice --regid alice --init-groups env HOME=/home/alice bash "$0" "$@"
 fi
 
-# Runs a block of the page, and leaves its output in ~/output.
+# Runs a block of the page, and leaves its output in ~/output. The file ~/stored.key stands for a password manager.
 follow() { # TITLE [NUMBER]
-    commands "$manual" "$1" sh "${2:-}" | sed "s/USER:PASSWORD@minio/admin:test-password@$address/" >~/block
+    commands "$manual" "$1" sh "${2:-}" | sed -E "s/USER:PASSWORD@minio/admin:test-password@$address/
+        s,^cat kes-cluster/recovery.key,& >~/stored.key,; s,recovery-key (confirm|-),& <~/stored.key," >~/block
     bash -euo pipefail ~/block >~/output 2>&1 || { cat ~/block ~/output && return 1; }
 }
 compose() { docker compose --progress quiet "$@"; }
@@ -45,10 +46,12 @@ diagnose() { # TITLE NUMBER
     if grep -E '^critical|^warning' ~/output | grep -v 'plain text'; then return 1; fi
 }
 restore() { # NAME
-    follow Restore 1
     follow Restore 2
+    ! grep -q '^  id:' kes-cluster/node1/config.yml || kes cluster bootstrap
+    follow Restore 3
+    follow Restore 4
     check_store "$1"
-    diagnose Restore 3
+    diagnose Restore 5
     grep -q "encrypted with $default_key" ~/output
 }
 
@@ -161,10 +164,15 @@ life_cycle() {
     restore restored
 
     step "a new machine has only the backup, and starts with a release"
+    kes cluster root-key new --out new.key
+    cat kes-cluster/node1/root.key >>new.key && cp new.key kes-cluster/node1/root.key && kes reload
+    fails_with 'lacks root key' kes cluster root-key rotate
+    kes backup kes-backup && kes cluster root-key rotate
     compose down -v
     mkdir ~/new-store
-    cp -r kes-cluster minio-access kes-backup ./*.yml ~/new-store
+    cp -r kes-backup ./*.yml ~/new-store
     cd ~/new-store
+    follow Restore 1
     # The snapshot of another cluster, whose ID sorts last.
     echo other >kes-backup/kes-ffffffffffffffffffffffffffffffff-20200101T000000Z.snapshot
     printf 'FROM keswick:production\nCOPY kes-released /usr/bin/kes\n' | docker build -q -t keswick:production -f - /data/bin >/dev/null
@@ -181,6 +189,7 @@ life_cycle() {
     follow Upgrade 1
     [ "$(version)" != "$released" ]
     check_store upgraded-again
+    follow 'Back up' 2
 
     step "no snapshot goes to the container's own file system"
     in_image=(docker run --user "$(id -u)" --volume "$PWD/kes-cluster/node1:/etc/kes:ro" --volume "$PWD:/project" --workdir /project

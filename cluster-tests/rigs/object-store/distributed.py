@@ -471,15 +471,11 @@ def restore(site: Site) -> None:
         machine.power_off()
     shell("find kes-cluster -name '*.snapshot' -delete; rm -r kes-cluster/*/data; mkdir kept; mv kes-cluster kept")
 
-    def block(title: str, number: int = 0) -> str:
-        text = commands(title, number, "guide/restore.md")
-        return re.sub(r"/mnt/safe/[0-9-]+", "kept", text).replace("/mnt/backup", "backup")
-
     # The blocks that are left out need hosts with Ansible. `rigs/ansible/check.sh` runs them.
     site.paste("\n".join(host.command("sudo systemctl stop UNIT kes-sidecar@minio") for host in site.hosts.all))
-    shell(block("3. Write the files of the nodes"))
+    shell(commands("Without a recovery key", 0, "operate/restore.md").replace("/mnt/backup", "backup"))
     site.cluster.boot()
-    shell("kes cluster snapshot restore backup\n" + block("5. Check keys and access"))
+    shell("kes cluster snapshot restore backup\n" + commands("5. Check the access", 0, "guide/restore.md"))
     shell(commands("After a repair, restart MinIO", 1))
     site.restart()
     assert_readable(attempt(commands("After a repair, restart MinIO", 2)).stdout)

@@ -105,7 +105,7 @@ migration() {
 }
 
 backup() {
-    has_the_key() { follow "$page" '5. Disconnect Vault' 2 && grep -Eq '^  Keys +1$' last.log; }
+    has_the_key() { follow operate/backup.md 'The recovery key' && grep -Eq '^  Keys +1$' last.log; }
     retry 240 has_the_key || fail "the backup lacks the key: $(cat last.log)"
 }
 

@@ -62,10 +62,14 @@ pub const CHILD_TOKEN_PREFIX: &str = "kes:token:v1:";
 /// Prefix of the token that a login with a JWT returns.
 pub const LOGIN_TOKEN_PREFIX: &str = "kes:login:v1:";
 
-/// Text with which all [`KEY_PREFIXES`] start.
+/// Prefix of a recovery key, which is an identity of the program `age`.
+pub const RECOVERY_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
+
+/// Text with which all [`KEY_PREFIXES`] but that of a recovery key start.
 const COMMON_PREFIX: &str = "kes:";
 
-const KEY_PREFIXES: [&str; 7] = [
+const KEY_PREFIXES: [&str; 8] = [
+    RECOVERY_KEY_PREFIX,
     API_KEY_PREFIX,
     CHILD_TOKEN_PREFIX,
     LOGIN_TOKEN_PREFIX,
@@ -75,23 +79,22 @@ const KEY_PREFIXES: [&str; 7] = [
     NODE_KEY_PREFIX,
 ];
 
-/// Returns whether `text` starts with the prefix of an API key, root key, key share, join secret or
-/// node key. The rest of the text is not validated.
+/// Returns whether `text` starts with the prefix of a secret, such as an API key or a root key. The
+/// rest of the text is not validated.
 pub fn has_key_prefix(text: &str) -> bool {
     KEY_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
 }
 
-/// Replaces the secret part of all API keys, root keys, key shares, join secrets and node keys in
-/// `text`, as in `kes:v1:…`.
+/// Replaces the secret part of each key in `text` that has a known prefix, as in `kes:v1:…`.
 pub fn redact_keys(text: &str) -> Cow<'_, str> {
     // Fast path: most texts contain no key.
-    if !text.contains(COMMON_PREFIX) {
+    if !text.contains(COMMON_PREFIX) && !text.contains(RECOVERY_KEY_PREFIX) {
         return Cow::Borrowed(text);
     }
 
     let mut output = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(start) = rest.find(COMMON_PREFIX) {
+    while let Some(start) = find_prefix(rest) {
         let key_prefix = KEY_PREFIXES
             .into_iter()
             .find(|prefix| rest[start..].starts_with(*prefix));
@@ -110,6 +113,14 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
     output.push_str(rest);
 
     Cow::Owned(output)
+}
+
+/// Returns the first position in `text` at which a key may start.
+fn find_prefix(text: &str) -> Option<usize> {
+    let common = text.find(COMMON_PREFIX);
+    text[..common.unwrap_or(text.len())]
+        .find(RECOVERY_KEY_PREFIX)
+        .or(common)
 }
 
 /// Like [`redact_keys`], for a name or a request path. Also replaces a 256-bit key in base64 at its
@@ -191,6 +202,7 @@ mod tests {
                 "it must begin with 'kes:root:v1:'",
             ),
             ("kes: invalid API key", "kes: invalid API key"),
+            ("AGE-SECRET-KEY-1QQ kes:v1:KEY", "AGE-SECRET-KEY-… kes:v1:…"),
             ("kes:v1:ä", "kes:v1:ä"),
             ("", ""),
         ] {

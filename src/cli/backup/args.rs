@@ -17,9 +17,10 @@ use crate::args::flags::ConnectionFlags;
                   confirms that the folder's newest snapshot has every change that is older than \
                   three minutes. Run it\n\
                   every minute, with the credentials of 'kes access grant NAME --preset \
-                  backup'.\n\n\
+                  backup'. If\n\
+                  ./kes-cluster has a recovery key, the job also saves that directory.\n\n\
                   Examples:\n    $ kes backup /mnt/backup\n    \
-                  $ kes backup --check /mnt/backup --from /mnt/safe/kes-cluster\n    \
+                  $ kes backup --check /mnt/backup --recovery-key -\n    \
                   $ kes backup --prune /mnt/backup"
 )]
 pub(crate) struct BackupArgs {
@@ -37,6 +38,15 @@ pub(crate) struct BackupArgs {
     /// month's last; needs no server or root key
     #[arg(long, conflicts_with = "check")]
     pub(crate) prune: bool,
+    /// Copy no snapshot, but save the directory of 'kes init' for its recovery key; needs no server
+    #[arg(long, conflicts_with_all = ["check", "prune", "metrics", "timeout"])]
+    pub(crate) only_directory: bool,
+    /// With '--only-directory', save a directory even if the folder has a later one
+    #[arg(short, long, requires = "only_directory")]
+    pub(crate) force: bool,
+    /// With '--check', use only the recovery key in this file; '-' asks for it
+    #[arg(long, value_name = "FILE", requires = "check", conflicts_with = "from")]
+    pub(crate) recovery_key: Option<PathBuf>,
     /// With '--check', use the root keys in this archived directory of 'kes init', and compare its
     /// settings
     #[arg(long, value_name = "DIR", requires = "check")]

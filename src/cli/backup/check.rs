@@ -6,6 +6,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_path;
 use keswick_base::text::units::uptime;
 use keswick_cluster::scheduled_snapshot_time;
+use keswick_deployment::recovery::RecoveryKey;
 use keswick_deployment::restore::check::Check;
 use keswick_state_machine::State;
 use serde_json::json;
@@ -17,9 +18,14 @@ use crate::unchecked::print_notice;
 
 /// Opens the newest snapshot in `path`, or the file at `path`. Returns whether its cluster has an
 /// external keystore.
-pub(super) async fn run(args: &BackupArgs, path: &Path) -> Result<bool, Failure> {
+pub(super) async fn run(
+    args: &BackupArgs,
+    path: &Path,
+    recovery_key: Option<&RecoveryKey>,
+) -> Result<bool, Failure> {
     let check = Check {
         kept_directory: args.from.as_deref(),
+        recovery_key,
         root_key: args.root_key.as_deref(),
         config: args.config.as_deref(),
     };

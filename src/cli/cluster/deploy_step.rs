@@ -61,6 +61,7 @@ pub(super) async fn run(args: &DeployStepArgs) -> Result<(), Failure> {
         }
         Step::Reload => output.print(steps.reload(node?).await?),
         Step::CheckOthers => Ok(steps.check_others(node?).await?),
+        Step::CheckSaved => Ok(nodes.check_saved()?),
         Step::CheckRestart => output.print(steps.check_restart(node?).await?),
         Step::AwaitStart => Ok(steps.await_start(node?).await?),
         Step::AwaitRestart => Ok(steps.await_restart(node?).await?),

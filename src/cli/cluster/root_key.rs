@@ -9,6 +9,7 @@ use keswick_base::text::printable::escape_path;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
 use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
+use keswick_deployment::recovery::save::check_next_root_key;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 use zeroize::Zeroizing;
@@ -217,6 +218,9 @@ pub(super) async fn rotate(
     args: &RootKeyRotateArgs,
 ) -> Result<String, Failure> {
     let directory = loaded_directory::find(args.directory.path.as_deref())?;
+    if let Some(directory) = directory.as_deref().filter(|_| !args.force) {
+        check_next_root_key(directory, client).await?;
+    }
     let summary = with_progress(
         "Rotating the root key",
         client.rotate_root_key(args.allow_former_key),

@@ -42,6 +42,7 @@ use super::metric::args::MetricArgs;
 use super::migrate::args::MigrateArgs;
 use super::overview::args::OverviewArgs;
 use super::policy::args::PolicyCommand;
+use super::recovery_key::args::RecoveryKeyCommand;
 use super::reload::args::ReloadArgs;
 use super::server::args::{ServerArgs, SidecarArgs};
 use super::status::args::StatusArgs;
@@ -163,6 +164,16 @@ pub(crate) enum Command {
         command: ClusterCommand,
     },
     Backup(BackupArgs),
+    /// Create or confirm the key that restores everything from the backup folder
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes recovery-key <command>"
+    )]
+    RecoveryKey {
+        #[command(subcommand)]
+        command: RecoveryKeyCommand,
+    },
     /// Search and verify audit logs
     #[command(
         subcommand_required = true,

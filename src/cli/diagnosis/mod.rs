@@ -16,6 +16,7 @@ use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_deployment::access::policies::Policies;
 use keswick_deployment::directory::comparison::Comparison;
 use keswick_deployment::grant::outdated_sidecars;
+use keswick_deployment::recovery::save;
 use keswick_deployment::survey::survey_failure;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::{Diagnosis, Finding, Observations, Severity, SurveyFailure, diagnose};
@@ -137,6 +138,17 @@ async fn compare_with_cluster(init_directory: &Path, client: &Client) -> Vec<Fin
             {
                 findings.extend(outdated_sidecars::findings(init_directory));
             }
+            findings.extend(save::finding(init_directory).unwrap_or_else(|error| {
+                let message =
+                    format!("the directory cannot be saved for the recovery key: {error}");
+                let action = "correct that, and deploy";
+                Some(Finding::new(
+                    Severity::Warning,
+                    "directory_not_saved",
+                    message,
+                    action,
+                ))
+            }));
             findings
         }
         Err(reason) => {

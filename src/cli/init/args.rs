@@ -25,7 +25,8 @@ pub(crate) struct InitArgs {
     /// Comma-separated names or IP addresses of machines that each run one node as a service
     #[arg(long, value_name = "HOSTS", conflicts_with = "nodes")]
     pub(crate) hosts: Vec<String>,
-    /// Machine on which the playbook sets up the backup job; it must not be a node
+    /// Machine on which the playbook sets up the backup job; it must not be a node. Also writes
+    /// a recovery key
     #[arg(long, value_name = "HOST", conflicts_with = "nodes")]
     pub(crate) backup: Vec<String>,
     /// Comma-separated names of all hosts of a MinIO, which the playbook connects to the cluster
@@ -51,9 +52,17 @@ pub(crate) struct InitArgs {
     #[arg(long, conflicts_with = "audit")]
     pub(crate) no_audit: bool,
     /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this
-    /// directory of 'kes init'
+    /// directory of 'kes init'. With '--recovery-key', this is the backup folder
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
+    /// Open the directory in the backup folder with the recovery key in this file; '-' asks for it
+    #[arg(long, value_name = "FILE", requires = "from")]
+    pub(crate) recovery_key: Option<PathBuf>,
+    /// With '--recovery-key', get the current directory of a cluster that still runs
+    #[arg(long, requires = "recovery_key")]
+    #[arg(conflicts_with_all = ["nodes", "hosts", "backup", "port", "audit", "no_audit"])]
+    #[arg(conflicts_with_all = ["snapshot", "root_key"])]
+    pub(crate) running: bool,
     /// With '--from' or '--root-key', check this snapshot, or the newest one in this folder, and
     /// record it for the playbook restore.yml
     #[arg(long, value_name = "PATH")]

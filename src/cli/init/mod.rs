@@ -13,14 +13,18 @@ use crate::failure::Failure;
 use crate::runtime::block_on_without_ctrl_c_handler;
 use crate::terminal::output::Output;
 use crate::terminal::progress::with_blocking_progress;
+use crate::terminal::recovery_key::read_recovery_key;
 use crate::unchecked::print_notice;
 
 /// Runs `kes init`.
 pub(crate) fn run(args: &InitArgs) -> Result<(), Failure> {
-    let request = request(args)?;
+    let mut request = request(args)?;
+    let recovery_key = args.recovery_key.as_deref().map(read_recovery_key);
+    let recovery_key = recovery_key.transpose()?;
+    request.recovery_key = recovery_key.as_ref();
 
     let write = || Ok(init::run(&request, print_notice)?);
-    let instructions = if request.snapshot.is_some() {
+    let instructions = if request.snapshot.is_some() || recovery_key.is_some() {
         with_blocking_progress("Checking the snapshot", || {
             block_on_without_ctrl_c_handler(async { write() })
         })?
@@ -55,6 +59,8 @@ fn request(args: &InitArgs) -> Result<Request<'_>, Failure> {
         },
         audit: (args.audit || args.no_audit).then_some(args.audit),
         from: args.from.as_deref(),
+        recovery_key: None,
+        is_running: args.running,
         snapshot: args.snapshot.as_deref(),
         root_key: args.root_key.as_deref(),
         backup: &args.backup,

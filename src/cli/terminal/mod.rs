@@ -6,6 +6,7 @@ pub(crate) mod password;
 pub(crate) mod progress;
 mod progress_line;
 pub(crate) mod question;
+pub(crate) mod recovery_key;
 pub(crate) mod time;
 pub(crate) mod watch;
 pub(crate) mod width;

@@ -35,6 +35,7 @@ use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::init::root_key_report;
 use crate::notice::{warn_all, with_warnings};
+use crate::recovery::copy_reminder;
 use crate::unchecked::Notice;
 
 /// Name of the command in usage errors.
@@ -118,7 +119,12 @@ impl<'a> Addition<'a> {
 
     /// Returns how to start the node. With `files_only`, the command will not wait for the node.
     pub fn start_instructions(&self, files_only: bool) -> String {
-        start_instructions(&self.node, &self.quoted_directory(), files_only)
+        let reminder = if files_only {
+            copy_reminder(self.args.directory)
+        } else {
+            ""
+        };
+        start_instructions(&self.node, &self.quoted_directory(), files_only) + reminder
     }
 
     /// Records that the node has joined. Returns what remains to be done.
@@ -132,7 +138,7 @@ impl<'a> Addition<'a> {
             &self.node,
             &self.quoted_directory(),
             self.clients_need_certificate,
-        ))
+        ) + copy_reminder(self.args.directory))
     }
 
     fn quoted_directory(&self) -> String {
@@ -391,8 +397,7 @@ fn client_steps(node: &PlannedNode, directory: &str) -> String {
     };
     format!(
         "To use it too, load the new list of servers: . {directory}/admin.env\n\
-         To give {application} that list, repeat 'kes access grant APPLICATION', and restart it.\n\
-         Copy {directory} to a safe place again.\n"
+         To give {application} that list, repeat 'kes access grant APPLICATION', and restart it.\n"
     )
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::DeploymentError;
 
-const RECORD_FILE: &str = "deployed.json";
+pub(crate) const RECORD_FILE: &str = "deployed.json";
 
 /// Content of the record. A directory without one has deployed nothing.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ pub struct PlannedNode {
 /// The nodes are either all local or all services. A *local node* runs on this machine from its
 /// folder in the directory, whose absolute path is its *home*. A *service node* runs on a host of
 /// its own, where the .deb or .rpm package decides its paths, and has no home.
+#[derive(Clone, Copy)]
 pub struct Layout<'a> {
     /// Number of nodes on this machine.
     pub nodes: Option<u16>,

@@ -17,10 +17,13 @@ pub mod node_config;
 pub mod root_key_archive;
 pub mod running_cluster;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use keswick_base::os::files;
+use keswick_backup_folder::directory_file::stems_in;
+use keswick_base::os::files::{self, FileError};
+use keswick_base::secret::SecretBytes;
 
 use crate::DeploymentError;
 
@@ -45,7 +48,7 @@ pub const SERVICE_HOME: &str = "/etc/kes";
 pub const POSTPONED_PREFIX: &str = "#after-restore# ";
 
 /// Name of the *removal file*, which marks the directory of a removed member.
-const REMOVAL_FILE: &str = ".removed";
+pub(crate) const REMOVAL_FILE: &str = ".removed";
 
 /// Returns the sorted directories of the nodes in `directory` that are, or are not, marked as
 /// removed.
@@ -68,13 +71,38 @@ fn node_folders(directory: &Path, is_marked: bool) -> Result<Vec<PathBuf>, Deplo
 pub fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, DeploymentError> {
     let nodes = node_folders(directory, false)?;
     if nodes.is_empty() {
+        let is_backup = stems_in(directory).is_ok_and(|stems| !stems.is_empty());
+        let hint = if is_backup {
+            ". For this backup folder, add '--recovery-key -'"
+        } else {
+            ""
+        };
         return Err(DeploymentError::Refused(format!(
             "'{}' is not a directory of 'kes init': none of its subdirectories has the \
-             {CONFIG_FILE} of a member",
+             {CONFIG_FILE} of a member{hint}",
             directory.display()
         )));
     }
     Ok(nodes)
+}
+
+/// Reads the files in `folder`, except for hidden files and an editor's backups.
+pub(crate) fn read_visible_files(
+    folder: &Path,
+) -> Result<BTreeMap<String, SecretBytes>, FileError> {
+    let mut contents = BTreeMap::new();
+    for entry in fs::read_dir(folder).map_err(files::failed("open", folder))? {
+        let entry = entry.map_err(files::failed("read", folder))?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_plain = name.starts_with(char::is_alphanumeric)
+            && name
+                .chars()
+                .all(|c| c.is_alphanumeric() || "._-".contains(c));
+        if is_plain && entry.path().is_file() {
+            contents.insert(name, files::read(&entry.path())?);
+        }
+    }
+    Ok(contents)
 }
 
 /// Returns the error of a command that has stopped before its first change.

@@ -10,7 +10,7 @@ use keswick_node::RootKeyFile;
 
 use crate::DeploymentError;
 
-const FOLDER: &str = "root-keys";
+pub(crate) const FOLDER: &str = "root-keys";
 
 /// Stores each key of `file` durably in `directory`.
 pub fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> {
@@ -27,6 +27,12 @@ pub fn add(directory: &Path, file: &RootKeyFile) -> Result<(), DeploymentError> 
         )?;
     }
     Ok(())
+}
+
+/// Returns the files in the archive of `directory`, or none without a directory.
+pub(crate) fn files_of(directory: Option<&Path>) -> Vec<RootKeyFile> {
+    let archive = directory.map(read).unwrap_or_default();
+    archive.into_iter().map(|(_, file)| file).collect()
 }
 
 /// Returns the path and the content of each readable file in the archive.

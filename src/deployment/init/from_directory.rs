@@ -14,12 +14,13 @@ use std::{fs, thread};
 
 use keswick_base::os::files;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 
 use super::snapshot::ChosenSnapshot;
 use super::{COMMAND, Request, admin_environment, directories, make_certificates_public};
 use crate::DeploymentError;
-use crate::api_key_file::read_api_key;
+use crate::api_key_file::{api_key_line, read_api_key};
 use crate::directory::POSTPONED_PREFIX;
 use crate::directory::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
@@ -36,6 +37,7 @@ use crate::directory::{
 };
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::notice::{warn_all, with_warnings};
+use crate::recovery;
 use crate::restore::{root_keys, settings};
 use crate::unchecked::Notice;
 
@@ -49,12 +51,13 @@ pub(super) struct Prepared {
 }
 
 /// Writes the new `directory`, which is absolute, from `kept_directory`. `root_key` replaces the
-/// kept root key file.
+/// kept root key file, and `new_admin` the configured admin.
 pub(super) fn prepare(
     args: &Request<'_>,
     kept_directory: &Path,
     directory: &str,
     root_key: Option<&SecretString>,
+    new_admin: Option<&ApiKey>,
     notify: fn(Notice),
 ) -> Result<Prepared, DeploymentError> {
     let configs = NodeConfig::read_all(kept_directory)?;
@@ -104,6 +107,9 @@ pub(super) fn prepare(
         }
         config.retain_members(|name| member_names.iter().any(|member| member == name))?;
         allow_empty_start(&mut config)?;
+        if let Some(admin) = new_admin {
+            config.set("admin.identity", admin.identity().as_str())?;
+        }
 
         has_postponed_settings |= config.text.expose().contains(POSTPONED_PREFIX);
         new_directory.add_text(node, CONFIG_FILE, config.text.expose());
@@ -115,7 +121,7 @@ pub(super) fn prepare(
         .warnings
         .extend(running_node_warning(&former_nodes));
     new_directory.check_kept_files(&configs, root_key.is_some());
-    new_directory.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
+    new_directory.add_admin_files(&configs[0], new_admin, admin_environment(&nodes, directory))?;
     let kept_inventory = kept_directory.join(INVENTORY_FILE);
     let kept_inventory = files::exists(&kept_inventory)?.then(|| files::read_text(&kept_inventory));
     if let Some(text) = args.inventory(&nodes, kept_inventory.transpose()?, has_moved)? {
@@ -540,14 +546,21 @@ impl NewDirectory<'_> {
         }
     }
 
-    /// Copies the keys of the admin and of the authorities, and adds `admin.env` and `servers.crt`.
-    /// Warns if the admin's key doesn't match `config`.
+    /// Copies the keys of the admin and of the authorities, and the files of the recovery key. Adds
+    /// `admin.env` and `servers.crt`. Warns if the kept admin's key doesn't match `config`.
     fn add_admin_files(
         &mut self,
         config: &NodeConfig,
+        new_admin: Option<&ApiKey>,
         environment: String,
     ) -> Result<(), DeploymentError> {
-        for file in [ADMIN_KEY_FILE, AUTHORITY_FILE, NEXT_AUTHORITY_FILE] {
+        for file in [
+            ADMIN_KEY_FILE,
+            AUTHORITY_FILE,
+            NEXT_AUTHORITY_FILE,
+            recovery::KEY_FILE,
+            recovery::RECORD_FILE,
+        ] {
             if files::exists(&self.kept.join(file))? {
                 self.files
                     .insert(file.into(), files::read(&self.kept.join(file))?);
@@ -555,7 +568,10 @@ impl NewDirectory<'_> {
         }
 
         let admin = read_api_key(&self.kept.join(ADMIN_KEY_FILE)).ok();
-        if admin.map(|key| key.identity().to_string()) != config.admin() {
+        if let Some(key) = new_admin {
+            let line = SecretBytes::new(api_key_line(key).expose().into());
+            self.files.insert(ADMIN_KEY_FILE.into(), line);
+        } else if admin.map(|key| key.identity().to_string()) != config.admin() {
             self.warnings.push(format!(
                 "{ADMIN_KEY_FILE} is missing, or does not match 'admin.identity'. Copy the admin's \
                  key there, or see 'A lost admin key' in use/access.md"

@@ -2,10 +2,12 @@
 
 use keswick_base::text::quoting::shell_word;
 
+use super::Request;
 use super::from_directory::Prepared;
 use crate::directory::inventory::{deploy_command, playbook_command};
 use crate::directory::layout::PlannedNode;
 use crate::directory::{DEFAULT_DIRECTORY, POSTPONED_PREFIX};
+use crate::recovery::store_steps;
 
 /// Returns the first two steps for nodes on this machine. `directory` is quoted for a shell.
 fn start_steps(nodes: &[PlannedNode], directory: &str) -> String {
@@ -31,9 +33,8 @@ fn save_id_step(directory: &str) -> String {
     )
 }
 
-/// Returns what was written, and the next commands. `directory` is quoted for a shell. `has_store`
-/// says whether the inventory has MinIO's hosts.
-pub(super) fn instructions(nodes: &[PlannedNode], directory: &str, has_store: bool) -> String {
+/// Returns what was written, and the next commands. `directory` is quoted for a shell.
+pub(super) fn instructions(args: &Request<'_>, nodes: &[PlannedNode], directory: &str) -> String {
     let (advice, steps) = if nodes[0].home.is_some() {
         (
             "Leave out the nodes' folders 'data' and 'snapshots', and store snapshots apart from \
@@ -45,14 +46,14 @@ pub(super) fn instructions(nodes: &[PlannedNode], directory: &str, has_store: bo
             ),
         )
     } else {
-        let (restart, variable) = if has_store {
+        let (restart, variable) = if args.store.is_empty() {
+            ("", "")
+        } else {
             (
                 "This restarts MinIO with encryption. If MinIO has a key already, first see \
                  guide/production.md.\n",
                 " -e kes_restart_store=true",
             )
-        } else {
-            ("", "")
         };
         let steps = format!(
             "Deploy it, with the path of the .deb or .rpm package. Then become the admin.\n\
@@ -62,6 +63,10 @@ pub(super) fn instructions(nodes: &[PlannedNode], directory: &str, has_store: bo
         ("", steps)
     };
 
+    if !args.backup.is_empty() {
+        let key_steps = store_steps(directory);
+        return format!("Created {directory}. Keep it secret.\n\n{key_steps}\n{steps}");
+    }
     format!(
         "Created {directory}. Copy it to a safe place, and again after each change: a restore \
          needs it.\n\
@@ -75,7 +80,7 @@ pub(super) fn instructions(nodes: &[PlannedNode], directory: &str, has_store: bo
 }
 
 /// Returns the next commands for a directory that awaits a restore. `directory` is quoted for a
-/// shell. `has_given_key` is whether the root key comes from `--root-key`.
+/// shell. `is_current` is whether the root key comes from `--root-key` or from a backup folder.
 pub(super) fn restore_instructions(
     Prepared {
         nodes,
@@ -83,9 +88,9 @@ pub(super) fn restore_instructions(
         snapshot,
     }: &Prepared,
     directory: &str,
-    has_given_key: bool,
+    is_current: bool,
 ) -> String {
-    let outdated_advice = if has_given_key {
+    let outdated_advice = if is_current {
         ""
     } else {
         "If the root key was rotated, wrapped or split after the directory was kept, begin \

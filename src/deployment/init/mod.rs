@@ -4,6 +4,7 @@
 //! With `--from` or `--snapshot`, the directory is prepared for a restore: its cluster starts
 //! empty, and then gets the snapshot of a lost cluster.
 
+mod from_backup;
 mod from_directory;
 mod instructions;
 pub(crate) mod root_key_report;
@@ -42,6 +43,7 @@ use crate::environment_file::{
 };
 use crate::grant::other_apis::Api;
 use crate::notice::with_warnings;
+use crate::recovery::{self, RecoveryKey};
 use crate::unchecked::Notice;
 
 /// End of the instructions for a directory that reuses a
@@ -54,6 +56,7 @@ const NEW_CREDENTIALS_NOTE: &str = "\nThe admin and the certificates are new, so
 const COMMAND: &str = "kes init";
 
 /// What the operator has specified about the new directory.
+#[derive(Clone)]
 pub struct Request<'a> {
     /// Path of the new directory, as the operator has written it.
     pub directory: &'a str,
@@ -63,7 +66,12 @@ pub struct Request<'a> {
     /// are.
     pub audit: Option<bool>,
     /// The operator's copy of a lost cluster's directory, whose secrets and settings are reused.
+    /// With `recovery_key`, a backup folder or one of its directory files.
     pub from: Option<&'a Path>,
+    /// The key that opens the directory files in `from`.
+    pub recovery_key: Option<&'a RecoveryKey>,
+    /// Whether the cluster of `from` still runs, so that its directory is only unpacked.
+    pub is_running: bool,
     /// The snapshot to restore, or a backup folder. Ignored without `from` and `root_key`.
     pub snapshot: Option<&'a Path>,
     /// File with the root key that the nodes get.
@@ -106,8 +114,8 @@ impl Request<'_> {
     }
 }
 
-/// Writes the files, and returns the instructions for the user. With a snapshot, it must be called
-/// on a runtime.
+/// Writes the files, and returns the instructions for the user. With a snapshot or a recovery key,
+/// it must be called on a runtime.
 pub fn run(args: &Request<'_>, notify: fn(Notice)) -> Result<String, DeploymentError> {
     let argument = args.directory;
     let (root, directory) = absolute_directory(Path::new(argument))?;
@@ -122,30 +130,14 @@ pub fn run(args: &Request<'_>, notify: fn(Notice)) -> Result<String, DeploymentE
         )));
     }
 
-    let given_root_key = args
-        .root_key
-        .map(|path| RootKeyFile::read("--root-key", path))
-        .transpose()
-        .map_err(|error| DeploymentError::Refused(error.to_string()))?
-        .map(|file| file.text);
-
-    let quoted_directory = shell_word(argument.trim_end_matches('/'));
-    if let Some(kept_directory) = args.from {
-        let prepared = from_directory::prepare(
-            args,
-            kept_directory,
-            directory,
-            given_root_key.as_ref(),
-            notify,
-        )?;
-        root_key_report::report(&NodeConfig::read_all(&root)?, notify);
-        return Ok(restore_instructions(
-            &prepared,
-            &quoted_directory,
-            given_root_key.is_some(),
-        ));
+    match (args.from, args.recovery_key) {
+        (Some(from), Some(key)) => return from_backup::run(args, from, key, directory, notify),
+        (Some(from), None) => return restore_from(args, from, directory, None, notify),
+        (None, _) => {}
     }
 
+    let given_root_key = read_root_key(args)?;
+    let quoted_directory = shell_word(argument.trim_end_matches('/'));
     // Without `--root-key`, there is no `--snapshot` either, and the cluster is entirely new.
     let Some(root_key) = given_root_key else {
         write_directory(
@@ -156,11 +148,7 @@ pub fn run(args: &Request<'_>, notify: fn(Notice)) -> Result<String, DeploymentE
             &generate_root_key()?,
             notify,
         )?;
-        return Ok(instructions(
-            &nodes,
-            &quoted_directory,
-            !args.store.is_empty(),
-        ));
+        return Ok(instructions(args, &nodes, &quoted_directory));
     };
 
     let text = if let Some(snapshot_path) = args.snapshot {
@@ -173,12 +161,46 @@ pub fn run(args: &Request<'_>, notify: fn(Notice)) -> Result<String, DeploymentE
             &root_key,
             notify,
         )?;
-        restore_instructions(&prepared, &quoted_directory, /* has_given_key */ true)
+        restore_instructions(&prepared, &quoted_directory, /* is_current */ true)
     } else {
         write_directory(args, &root, directory, &nodes, &root_key, notify)?;
-        instructions(&nodes, &quoted_directory, !args.store.is_empty())
+        instructions(args, &nodes, &quoted_directory)
     };
     Ok(text + NEW_CREDENTIALS_NOTE)
+}
+
+/// Returns the content of the file in `--root-key`, or `None` without that flag.
+fn read_root_key(args: &Request<'_>) -> Result<Option<SecretString>, DeploymentError> {
+    let file = args
+        .root_key
+        .map(|path| RootKeyFile::read("--root-key", path));
+    let file = file
+        .transpose()
+        .map_err(|error| DeploymentError::Refused(error.to_string()))?;
+    Ok(file.map(|file| file.text))
+}
+
+/// Writes `directory` for the restore of the `kept` one, and returns the instructions. `new_admin`
+/// replaces the configured admin.
+fn restore_from(
+    args: &Request<'_>,
+    kept: &Path,
+    directory: &str,
+    new_admin: Option<&ApiKey>,
+    notify: fn(Notice),
+) -> Result<String, DeploymentError> {
+    let root_key = read_root_key(args)?;
+    let prepared =
+        from_directory::prepare(args, kept, directory, root_key.as_ref(), new_admin, notify)?;
+    root_key_report::report(&NodeConfig::read_all(directory.as_ref())?, notify);
+
+    let quoted_directory = shell_word(args.directory.trim_end_matches('/'));
+    let is_current = root_key.is_some() || args.recovery_key.is_some();
+    Ok(restore_instructions(
+        &prepared,
+        &quoted_directory,
+        is_current,
+    ))
 }
 
 /// Returns the content of a file with a new root key.
@@ -229,6 +251,9 @@ fn write_directory(
         &generate(args, nodes, directory, root_key, notify)?,
     )?;
     make_certificates_public(root);
+    if !args.backup.is_empty() {
+        recovery::create_key(root)?;
+    }
 
     root_key_report::report(&NodeConfig::read_all(root)?, notify);
     Ok(())

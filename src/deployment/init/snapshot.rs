@@ -14,6 +14,7 @@ use keswick_base::secret::SecretString;
 
 use crate::DeploymentError;
 use crate::directory::deployed::PlannedRestore;
+use crate::directory::root_key_archive;
 use crate::notice::with_warnings;
 use crate::restore::root_keys;
 use crate::unchecked::Notice;
@@ -76,7 +77,8 @@ impl ChosenSnapshot {
             return Ok(file.fitted.clone());
         }
 
-        let fitted = root_keys::fit(text.clone(), kept_directory, &self.path)?;
+        let archive = root_key_archive::files_of(kept_directory);
+        let fitted = root_keys::fit(text.clone(), &archive, &self.path)?;
         // `state` is the decrypted content of the snapshot.
         self.is_opened |= fitted.state.is_some();
         self.checked.push(CheckedKeyFile {

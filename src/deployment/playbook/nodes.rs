@@ -18,6 +18,8 @@ use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{
     RunningCluster, UnknownCluster, UserCredentials, Verification, clients,
 };
+use crate::recovery::contents::Contents;
+use crate::recovery::save::check_root_keys;
 
 /// Timeout for the report of a node, which also waits for the other members.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -75,6 +77,14 @@ impl Nodes<'_> {
             }
         }
         false
+    }
+
+    /// Fails if the directory has a recovery key, but the backup folder lacks a root key that the
+    /// nodes are about to get.
+    pub fn check_saved(&self) -> Result<(), DeploymentError> {
+        let (contents, _) = Contents::read(self.directory)?;
+        let ids = Vec::from_iter(contents.root_key_ids());
+        check_root_keys(self.directory, &ids, "-e kes_without_backup=true")
     }
 
     /// Records that `node` uses its new files.

@@ -37,6 +37,7 @@ use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::{RunningCluster, UnknownCluster};
 use crate::directory::{check_not_encrypted, refused};
 use crate::environment_file::SERVER_CERTIFICATES;
+use crate::recovery::save::check_no_replacement;
 
 /// Folder for the files that `kes_keep` has replaced.
 const REPLACED_FOLDER: &str = "replaced";
@@ -83,6 +84,8 @@ pub struct Plan {
     oldest_release: &'static str,
     /// Whether no host has a node's data.
     are_nodes_empty: bool,
+    /// Whether a running cluster gets a root key for the first time.
+    has_new_root_key: bool,
 }
 
 /// What the playbook has to do on one host.
@@ -171,11 +174,18 @@ fn decide(
     root_keys::check_changes(&hosts, status)?;
     let notes = collect_notes(nodes, request.job, &hosts, status, &replaced)?;
 
+    let has_new_root_key = request.job != Job::Upgrade
+        && root_keys::has_new_key(&hosts)
+        && !Deployed::read(nodes.directory)?.awaits_restore;
+    if has_new_root_key {
+        check_no_replacement(nodes.directory)?;
+    }
+
     if !request.is_check && request.job != Job::Upgrade {
         write_directory(nodes.directory, &mut hosts, &replaced)?;
     }
     sort_in_order_of_change(&mut hosts, status);
-    Ok(Plan::new(&hosts, request.job, notes))
+    Ok(Plan::new(&hosts, request.job, notes, has_new_root_key))
 }
 
 /// Fails if this release would refuse the configuration on `host`, because a restriction in it has
@@ -443,8 +453,9 @@ fn write_directory(
 
 impl Plan {
     /// Returns the plan that changes the `hosts` in the given order.
-    fn new(hosts: &[Host<'_>], job: Job, notes: Vec<String>) -> Self {
+    fn new(hosts: &[Host<'_>], job: Job, notes: Vec<String>, has_new_root_key: bool) -> Self {
         Self {
+            has_new_root_key,
             oldest_release: PREVIOUS_RELEASE,
             are_nodes_empty: hosts.iter().all(|host| !host.has_data),
             order: hosts.iter().map(|host| host.name.clone()).collect(),

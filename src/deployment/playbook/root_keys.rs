@@ -84,6 +84,16 @@ pub(super) fn count_split_keys(node: &NodeConfig) -> Option<usize> {
     Some(keys.iter().filter(|key| key.shares().is_some()).count())
 }
 
+/// Returns whether the `hosts` have root keys, and get one that none of them has yet.
+pub(super) fn has_new_key(hosts: &[Host<'_>]) -> bool {
+    let installed = hosts.iter().flat_map(installed_keys).collect::<Vec<_>>();
+    hosts
+        .iter()
+        .filter_map(|host| parse(host, &host.wanted).ok()?)
+        .flat_map(|file| file.protections())
+        .any(|key| !installed.is_empty() && !has_key(&installed, key.id()))
+}
+
 /// Checks that no changed file locks a node out, or exposes a protected key.
 pub(super) fn check_changes(
     hosts: &[Host<'_>],

@@ -29,6 +29,7 @@ use crate::directory::certificates::{
 use crate::directory::comparison::Comparison;
 use crate::directory::refused;
 use crate::environment_file::SERVER_CERTIFICATES;
+use crate::recovery::copy_reminder;
 use crate::unchecked::Notice;
 
 impl Directory<'_> {
@@ -192,9 +193,9 @@ impl Directory<'_> {
             .iter()
             .map(|der| format!("Dropped {}\n", subject(der)));
         Ok(format!(
-            "{}Update your copy of this directory in a safe place.\n\
-             Each client accepts the former certificates until it has the new file.\n{}",
+            "{}{}Each client accepts the former certificates until it has the new file.\n{}",
             lines.collect::<String>(),
+            copy_reminder(self.path),
             self.step_for_clients()
         ))
     }

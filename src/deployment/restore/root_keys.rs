@@ -20,7 +20,6 @@ use keswick_state_machine::State;
 use crate::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::refused;
-use crate::directory::root_key_archive;
 use crate::notice::warn_all;
 use crate::unchecked::Notice;
 
@@ -54,22 +53,17 @@ pub(crate) fn of_node(
 }
 
 /// Adds the former keys that `snapshot` needs to the end of the root key file `text`. They come
-/// from the archive in `kept_directory`. If all keys are plain and the snapshot is a regular file,
+/// from the files in `archive`. If all keys are plain and the snapshot is a regular file,
 /// also decrypts it, which proves that the keys suffice.
 pub(crate) fn fit(
     text: SecretString,
-    kept_directory: Option<&Path>,
+    archive: &[RootKeyFile],
     snapshot: &Path,
 ) -> Result<FittedKeys, DeploymentError> {
     let mut input = input_file::open(snapshot).map_err(files::failed("open", snapshot))?;
     let header = SnapshotHeader::read(&mut input)
         .map_err(|error| refused(&format!("{}: {error}", snapshot.display())))?;
-    let mut text = with_key(
-        text,
-        &header.root_key_id.to_string(),
-        kept_directory,
-        snapshot,
-    )?;
+    let mut text = with_key(text, &header.root_key_id.to_string(), archive, snapshot)?;
 
     // A pipe can't be read a second time.
     let is_file = !input_file::is_standard_input(snapshot) && snapshot.is_file();
@@ -91,7 +85,7 @@ pub(crate) fn fit(
             Err(OpenSnapshotError::Seal(SealError::UnknownRootKey { key_id, .. }))
                 if !has_key(&key_id) =>
             {
-                text = with_key(text, &key_id, kept_directory, snapshot)?;
+                text = with_key(text, &key_id, archive, snapshot)?;
             }
             Err(error) => return Err(not_opened(snapshot, &error.to_string())),
         }
@@ -102,11 +96,11 @@ pub(crate) fn fit(
 }
 
 /// Returns the root key file `text` with the key whose ID is `key_id`. If the file lacks that key,
-/// appends it from the archive in `kept_directory`.
+/// appends it from the `archive`.
 fn with_key(
     text: SecretString,
     key_id: &str,
-    kept_directory: Option<&Path>,
+    archive: &[RootKeyFile],
     snapshot: &Path,
 ) -> Result<SecretString, DeploymentError> {
     let keys = RootKeyFile::parse("the root key file", text.expose().as_bytes())
@@ -122,12 +116,9 @@ fn with_key(
     let fits = |key: &KeyProtection| {
         key.id().to_string() == key_id && is_wrapped(key) == is_wrapped(&keys[0])
     };
-    let archive = kept_directory
-        .map(root_key_archive::read)
-        .unwrap_or_default();
     let archived_key = archive
         .iter()
-        .flat_map(|(_, file)| file.keys())
+        .flat_map(RootKeyFile::keys)
         .find(|(key, _)| fits(key));
     match archived_key {
         Some((_, line)) => Ok(SecretString::new([text.expose(), line, "\n"].concat())),

@@ -26,31 +26,25 @@ pub(crate) fn differences(
     };
     let index = Index::read(parent_of(snapshot), &cluster, |text| warnings.push(text))?;
 
-    let mut differing = configs
+    let digests = digests_of(configs);
+    let settings = digests.iter().map(|(name, digest)| (name, digest));
+    let trusted = certificate_digests(&kept.join(SERVER_CERTIFICATES));
+    Ok(index.differences(settings, &trusted).map(|names| {
+        format!(
+            "the kept directory is outdated: at its last backup, the cluster had another {names}"
+        )
+    }))
+}
+
+/// Returns the name and the digest of each known setting in each of the `configs`. Must be called
+/// on a runtime.
+pub(crate) fn digests_of(configs: &[NodeConfig]) -> BTreeSet<(String, String)> {
+    configs
         .iter()
         .filter_map(|config| KeptConfig::evaluate(config.text.expose(), &config.directory))
         .flat_map(|config| config.settings)
-        .filter(|(name, value)| {
-            index
-                .settings
-                .get(*name)
-                .is_some_and(|digest| *digest != setting_digest(value))
-        })
-        .map(|(name, _)| format!("`{name}`"))
-        .collect::<BTreeSet<_>>();
-
-    // Clients such as the job would reject a cluster that is restored from this directory.
-    let trusted = certificate_digests(&kept.join(SERVER_CERTIFICATES));
-    if !trusted.is_empty() && !index.trusted.is_empty() && trusted.is_disjoint(&index.trusted) {
-        differing.insert("certificate authority".to_owned());
-    }
-
-    Ok((!differing.is_empty()).then(|| {
-        format!(
-            "the kept directory is outdated: at its last backup, the cluster had another {}",
-            Vec::from_iter(differing).join(", ")
-        )
-    }))
+        .map(|(name, value)| (name.to_owned(), setting_digest(&value)))
+        .collect()
 }
 
 /// Returns the `cluster.id` of these nodes, or `None` if they have none or disagree.

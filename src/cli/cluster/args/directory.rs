@@ -112,6 +112,7 @@ pub(crate) enum Step {
     PlanServices,
     Reload,
     CheckOthers,
+    CheckSaved,
     CheckRestart,
     AwaitStart,
     AwaitRestart,

@@ -173,6 +173,9 @@ pub(crate) struct RootKeyRotateArgs {
     /// Allow rotating back to a previously used root key
     #[arg(long)]
     pub(crate) allow_former_key: bool,
+    /// Rotate even if the recovery key could not restore snapshots with the new root key
+    #[arg(short, long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) directory: DirectoryFlag,
     #[command(flatten)]

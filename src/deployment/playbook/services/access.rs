@@ -1,16 +1,15 @@
 //! The credentials of the backup job and of MinIO: in the directories `backup-access` and
 //! `minio-access` beside the deployment directory, and on their hosts.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use keswick_base::os::files::{self, FileError};
+use keswick_base::os::files;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::tls::pem;
 
 use super::grants::DEFAULT_KEY_NAME;
 use crate::directory::inventory::{BACKUP_GROUP, STORE_GROUP};
-use crate::directory::{ADMIN_ENVIRONMENT, check_not_encrypted};
+use crate::directory::{ADMIN_ENVIRONMENT, check_not_encrypted, read_visible_files};
 use crate::environment_file::{DEFAULT_KEY, SERVER_CERTIFICATES, VariableSet};
 use crate::grant::credentials::API_KEY_FILE;
 use crate::grant::sidecar::{self, SIDECAR_CONFIG};
@@ -100,7 +99,8 @@ impl Access {
         predicts_grant: bool,
     ) -> Result<Self, String> {
         let folder = application.local_folder(directory);
-        let mut access = Self(read_folder(&folder).map_err(|error| error.to_string())?);
+        let mut access = Self(read_visible_files(&folder).map_err(|error| error.to_string())?);
+        access.0.retain(|name, _| !NOT_INSTALLED.contains(&&**name));
         for (name, content) in &access.0 {
             check_not_encrypted(&folder.join(name), content.expose())
                 .map_err(|error| error.to_string())?;
@@ -191,22 +191,4 @@ pub(super) fn outdated_files(application: Application, directory: &Path) -> Vec<
         outdated.push(server_file);
     }
     outdated
-}
-
-/// Reads the files in `folder` that a host may need, which leaves out hidden files and an editor's
-/// backups.
-fn read_folder(folder: &Path) -> Result<Files, FileError> {
-    let mut contents = Files::new();
-    for entry in fs::read_dir(folder).map_err(files::failed("open", folder))? {
-        let entry = entry.map_err(files::failed("read", folder))?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let is_plain = name.starts_with(char::is_alphanumeric)
-            && name
-                .chars()
-                .all(|c| c.is_alphanumeric() || "._-".contains(c));
-        if is_plain && entry.path().is_file() && !NOT_INSTALLED.contains(&&*name) {
-            contents.insert(name, files::read(&entry.path())?);
-        }
-    }
-    Ok(contents)
 }

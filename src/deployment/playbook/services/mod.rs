@@ -6,9 +6,10 @@
 //! run continues where it has stopped.
 //!
 //! [`run`] does all I/O. [`grants`] decides who gets access, [`refusals`] whether MinIO's hosts may
-//! change, and [`stages`] what changes on each host.
+//! change, and [`stages`] what changes on each host. [`directory_files`] saves the directory.
 
 mod access;
+mod directory_files;
 mod grants;
 mod minio;
 mod refusals;
@@ -56,6 +57,14 @@ enum Stage {
     Upgrade,
     /// Stops MinIO and its sidecars before a restore.
     Stop,
+    /// Refuses an outdated directory, before a playbook changes anything.
+    Check,
+    /// Saves the directory on the backup hosts, before the nodes get its files.
+    BeforeChange,
+    /// Saves the directory at the end of a run.
+    Save,
+    /// Records that the backup hosts have the directory.
+    Saved,
 }
 
 /// What a playbook sends on standard input.
@@ -66,6 +75,10 @@ struct Request {
     is_check: bool,
     /// Value of `kes_restart_store`.
     may_restart: bool,
+    /// Value of `kes_outdated_directory`.
+    may_be_outdated: bool,
+    /// Whether `kes_keep` is `hosts`.
+    keeps_host_files: bool,
     /// Whether no node's host has data. Only known before a restore.
     are_nodes_empty: bool,
     /// Seconds for which a host waits for a service. It comes from the command line.
@@ -162,23 +175,37 @@ pub async fn run(steps: &Steps<'_>, request: &[u8]) -> Result<Plan, DeploymentEr
         ..Plan::default()
     };
 
-    if !plan.add_without_cluster(&inventory) {
-        Box::pin(deploy(steps, &inventory, &mut plan)).await?;
+    let directory = steps.nodes.directory;
+    let may_save = match request.stage {
+        Stage::BeforeUpgrade | Stage::Upgrade | Stage::Stop => false,
+        stage => directory_files::check_is_current(directory, &inventory)? && stage != Stage::Check,
+    };
+
+    let has_new_file = if plan.add_without_cluster(&inventory) {
+        may_save && plan.save_directory(directory, &inventory)?
+    } else {
+        Box::pin(deploy(steps, &inventory, may_save, &mut plan)).await?
+    };
+    // Each further stage records the file.
+    if has_new_file && plan.next.is_none() && plan.refusal.is_none() {
+        plan.next = Some(Stage::Saved);
     }
     Ok(plan)
 }
 
-/// Plans a stage of `deploy.yml` that depends on the cluster.
+/// Plans a stage of `deploy.yml` that depends on the cluster. Returns whether it writes a
+/// directory file.
 async fn deploy(
     steps: &Steps<'_>,
     inventory: &Inventory<'_>,
+    may_save: bool,
     plan: &mut Plan,
-) -> Result<(), DeploymentError> {
+) -> Result<bool, DeploymentError> {
     let request = inventory.request;
     let directory = steps.nodes.directory;
     let (client, cluster) = ClusterFacts::query(steps, request.is_check).await?;
 
-    let mut access_of = async |application: Application| {
+    let mut grant_to = async |application: Application| {
         let grant = grants::decide(application, inventory, &cluster)?;
         if request.stage == Stage::Backup {
             match &client {
@@ -188,14 +215,20 @@ async fn deploy(
                 _ => plan.changes.extend(grant.describe(application, directory)),
             }
         }
-        match grant {
-            Grant::Create if request.is_check => Ok(Access::predicted(application)),
-            _ => Access::read(application, directory, request.is_check),
-        }
+        Ok(grant)
     };
     // The backup's grant comes last, so that the first snapshot is likely to have the default key.
-    let store_access = access_of(Application::Minio).await;
-    let backup_access = access_of(Application::Backup).await;
+    let store_grant = grant_to(Application::Minio).await;
+    let backup_grant = grant_to(Application::Backup).await;
+
+    // Saving also adds a variable to the credentials of the backup job, so read them afterwards.
+    let has_new_file = may_save && plan.save_directory(directory, inventory)?;
+    let access_of = |application, grant: Result<Grant, String>| match grant? {
+        Grant::Create if request.is_check => Ok(Access::predicted(application)),
+        _ => Access::read(application, directory, request.is_check),
+    };
+    let store_access = access_of(Application::Minio, store_grant);
+    let backup_access = access_of(Application::Backup, backup_grant);
 
     let mut store = refusals::check(inventory, &cluster, store_access);
     if let (Ok(allowed), Some(client)) = (&store, &client)
@@ -204,7 +237,7 @@ async fn deploy(
         store = Err(refusal);
     }
     plan.deploy(inventory, &cluster, &backup_access, &store);
-    Ok(())
+    Ok(has_new_file)
 }
 
 /// Returns the refusal of the first of the `proofs` that the cluster fails, if any.

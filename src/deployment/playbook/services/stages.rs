@@ -18,7 +18,7 @@ const SNAPSHOT_TIMEOUT: u64 = 240;
 const WITH_RESTART: &str = "repeat this command with '-e kes_restart_store=true'";
 
 impl Plan {
-    fn tasks(&mut self, host: &str) -> &mut Tasks {
+    pub(super) fn tasks(&mut self, host: &str) -> &mut Tasks {
         self.hosts.entry(host.to_owned()).or_default()
     }
 
@@ -29,6 +29,7 @@ impl Plan {
             Stage::Upgrade => self.upgrade(inventory),
             Stage::Stop => self.stop(inventory),
             Stage::Wait => self.wait(inventory),
+            Stage::Check | Stage::BeforeChange | Stage::Save | Stage::Saved => {}
             Stage::Backup | Stage::Sidecars | Stage::Settings | Stage::Restart => return false,
         }
         true

@@ -15,6 +15,10 @@ kes_dead_hosts: ""
 kes_replace: ""
 # Whether deploy.yml may restart a node that still decrypts, or holds key shares, while the cluster is not healthy.
 kes_restart_serving: false
+# Whether a playbook may run although another copy of the directory has written the newest file in the backup folder.
+kes_outdated_directory: false
+# Whether the nodes may get a new root key that the backup folder lacks.
+kes_without_backup: false
 # Seconds to wait for a node or for the cluster.
 kes_timeout: 120
 # Seconds between two restarts. MinIO without a sidecar avoids a restarted node for that long.
@@ -23,6 +27,7 @@ kes_pause: 30
 kes_directory: "{{ inventory_dir }}"
 kes_program: kes
 
-# See ../../update-hosts.yml.
+# See ../../update-hosts.yml and update-services.yml.
 kes_first_step: ""
 kes_is_continued: false
+kes_is_last: true

@@ -92,6 +92,13 @@ act() { # ACTION ARGUMENT...
         replace "$2.before-keswick" "$(base64 <"$2")" copy_access "$2"
         replace "$(readlink -f "$2")" "$4" copy_access "$2"
         ;;
+    # The folder belongs to the job's user, so root must not follow links in it.
+    directory-file) # NAME BASE64
+        [ -d /var/lib/kes-backup ] || install -d -o kes -g kes -m 0700 /var/lib/kes-backup
+        # shellcheck disable=SC2016 # The inner shell expands the variables.
+        printf %s "$3" | runuser -u kes -- sh -euc 'cd /var/lib/kes-backup; new=.kes-backup.$$.tmp; umask 077
+            base64 -d >$new; sync $new; mv -n $new "$1"; [ ! -e $new ]; sync . ..' sh "$2" || fail "Failed to write /var/lib/kes-backup/$2"
+        ;;
     start-timer) systemctl enable --quiet --now kes-backup.timer ;;
     back-up) back_up ;;
     await-backup) # SECONDS

@@ -48,6 +48,13 @@ case $1 in sidecars | stop) ! as_client root minio status --check ready >/dev/nu
 # The name of each copy begins with the ID of its cluster.
 [ ! -d /var/lib/kes-backup ] || find -L /var/lib/kes-backup -name 'kes-*.snapshot*' -printf '%f\n' | cut -d - -f 2 | sort -u | sed s/^/copies:/
 
+# Each cluster's newest copy of the directory, and its index, which names the newest copy that the job has seen.
+for stem in $(printf '%s\n' /var/lib/kes-backup/kes-*.directory.* | cut -d . -f 1 | LC_ALL=C sort -r | sort -s -u -t - -k 3,3); do
+    print_file "$stem.directory.age"
+    print_file "$stem.directory.json"
+done
+for file in /var/lib/kes-backup/kes-*.index.json; do print_file "$file"; done
+
 for file in /etc/kes-access/backup/* /etc/kes-access/minio/* /etc/default/minio*; do print_file "$file"; done
 for unit in minio silo kypello; do
     # Skip a unit that is only an alias of another one.

@@ -31,7 +31,7 @@
     msg: "{{ kes_failures | join('. ') }}"
   vars:
     kes_failures: >-
-      {{ ([kes_error_prefix | default('') ~ kes_error | trim] if kes_error is defined and kes_first_stage != 'stop' else [])
+      {{ ([kes_error_prefix | default('') ~ kes_error | trim] if kes_error is defined and kes_is_last else [])
       + ([kes_refusal] if kes_refusal and inventory_hostname == ansible_play_batch | last else []) }}
   any_errors_fatal: true
   when: kes_failures != []

@@ -22,6 +22,8 @@
       stage: "{{ kes_stage }}"
       is_check: "{{ ansible_check_mode }}"
       may_restart: "{{ kes_restart_store | bool }}"
+      may_be_outdated: "{{ kes_outdated_directory | bool }}"
+      keeps_host_files: "{{ kes_keep == 'hosts' }}"
       are_nodes_empty: "{{ kes_stage == 'stop' and kes_node_plan.are_nodes_empty }}"
       package: "{{ kes_package_path }}"
       old_data_key: "{{ kes_old_data_key and kes_old_data_key | expanduser | realpath }}"
@@ -42,6 +44,7 @@
   vars:
     kes_result: "{{ kes_staged }}"
   run_once: true
+  any_errors_fatal: true
 
 - name: Show the grants and notes
   ansible.builtin.debug:
