@@ -145,7 +145,8 @@ pub fn check(snapshot: &Path, is_expected: bool) -> Result<(), BackupError> {
         }
     };
     Err(BackupError::Refused(format!(
-        "the recovery key cannot restore this backup: {problem}. Then deploy the current \
-         kes-cluster, which writes a new copy; see 'The recovery key' in operate/backup.md"
+        "the recovery key cannot restore this backup: {problem}. The next deployment of the \
+         current kes-cluster writes a new copy, as does the job of one machine; see 'The recovery \
+         key' in operate/backup.md"
     )))
 }

@@ -427,6 +427,7 @@ restore() {
     done
     grep -q 'kes access grant alice --preset admin' last.log
     follows guide/restore.md '5. Check the access'
+    as_admin
     changes_no_host succeeds restore
     # shellcheck source=/dev/null
     (. leaky-access/env && ! kes key dek key-last) || fail "the revoked client is back"

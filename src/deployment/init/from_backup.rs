@@ -93,7 +93,8 @@ fn unpack(opened: &Opened, root: &Path, kept: &Path) -> Result<BTreeSet<PathBuf>
     for folder in ACCESS_FOLDERS.map(|name| root.with_file_name(name)) {
         if folders.contains(&folder) && files::has_entries(&folder)? {
             return Err(refused(&format!(
-                "'{}' exists already. Move it away, or work in an empty folder",
+                "'{}' exists already. Move it away, or work in an empty folder. If you still have \
+                 the current {DEFAULT_DIRECTORY}, you don't need this command",
                 folder.display()
             )));
         }

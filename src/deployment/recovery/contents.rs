@@ -19,7 +19,7 @@ use crate::directory::inventory::INVENTORY_FILE;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{
     ADMIN_KEY_FILE, CONFIG_FILE, DEFAULT_DIRECTORY, REMOVAL_FILE, check_not_encrypted, deployed,
-    read_visible_files, root_key_archive,
+    read_visible_files, refused, root_key_archive,
 };
 use crate::environment_file::SERVER_CERTIFICATES;
 
@@ -51,6 +51,7 @@ impl Contents {
             .map(PathBuf::from),
         );
         let mut nodes = NodeConfig::read_all(directory)?;
+        check_no_copies(&nodes)?;
         nodes.extend(NodeConfig::read_removed(directory));
         for node in &nodes {
             let folder = Path::new(node.directory.file_name().unwrap_or_default());
@@ -220,4 +221,20 @@ impl Contents {
             )
         })
     }
+}
+
+/// Fails if two of the `nodes` have one address. A restore would take the copy for a member.
+fn check_no_copies(nodes: &[NodeConfig]) -> Result<(), DeploymentError> {
+    let mut folders = BTreeMap::new();
+    for node in nodes {
+        let address = node.cluster_address();
+        if let Some(first) = address.and_then(|address| folders.insert(address, &node.directory)) {
+            return Err(refused(&format!(
+                "'{}' and '{}' configure the same node. Move the copy elsewhere",
+                first.display(),
+                node.directory.display()
+            )));
+        }
+    }
+    Ok(())
 }

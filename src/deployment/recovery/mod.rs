@@ -25,6 +25,7 @@ use std::path::Path;
 
 use age::secrecy::ExposeSecret as _;
 use age::x25519::Identity;
+use keswick_base::clock::Timestamp;
 use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::redaction::RECOVERY_KEY_PREFIX;
@@ -77,6 +78,8 @@ pub(crate) struct Record {
     saved: String,
     /// IDs of the root keys in that file.
     saved_root_keys: BTreeSet<String>,
+    /// When the operator confirmed the stored key, in Unix seconds, if no deployment has followed.
+    confirmed_at: Option<i64>,
 }
 
 impl Record {
@@ -181,7 +184,10 @@ pub fn confirm_key(directory: &Path, stored: &RecoveryKey) -> Result<bool, Deplo
             // Keep `unconfirmed` until the file is gone, so that a crash leaves a warning.
             Record::edit(directory, |record| record.recipient = recipient)?;
             files::remove(&path)?;
-            Record::edit(directory, |record| record.unconfirmed = None)?;
+            Record::edit(directory, |record| {
+                record.unconfirmed = None;
+                record.confirmed_at = Some(Timestamp::now().seconds);
+            })?;
             return Ok(record.unconfirmed.is_some());
         }
     };

@@ -34,8 +34,11 @@ pub(crate) const GET_CURRENT_DIRECTORY: &str = "Get the current one in an empty 
     init --from FOLDER --recovery-key - --running'; see 'An outdated directory' in \
     deploy/cluster.md";
 
-const SAVE_DIRECTORY: &str =
-    "run deploy.yml. Without a playbook, see 'The recovery key' in operate/backup.md";
+const SAVE_DIRECTORY: &str = "run deploy.yml with all backup machines. Without a playbook, see \
+    'The recovery key' in operate/backup.md";
+
+/// How long a confirmation of the stored key permits a new backup folder.
+const CONFIRMATION_SECONDS: i64 = 24 * 3600;
 
 /// Number of stems that a directory remembers.
 const KNOWN_FILES_MAX: usize = 10_000;
@@ -143,12 +146,20 @@ impl<'a> Current<'a> {
             .is_subset(&self.record.saved_root_keys)
     }
 
-    /// Records that the backup folder has this state of the directory, in the file `stem`.
+    /// Records that all backup folders have this state of the directory, in the file `stem`.
     pub(crate) fn record_saved(&self, stem: &str) -> Result<(), DeploymentError> {
-        add_known_file(self.directory, stem)?;
+        self.record_partly_saved(stem)?;
         Record::edit(self.directory, |record| {
             record.saved.clone_from(&self.digest);
+        })
+    }
+
+    /// Works like `record_saved` if a backup machine was left out, which keeps the warning.
+    pub(crate) fn record_partly_saved(&self, stem: &str) -> Result<(), DeploymentError> {
+        add_known_file(self.directory, stem)?;
+        Record::edit(self.directory, |record| {
             record.saved_root_keys = self.contents.root_key_ids();
+            record.confirmed_at = None;
         })
     }
 
@@ -282,6 +293,20 @@ pub(crate) fn check_is_known(
     )))
 }
 
+/// Fails if the backup folder that `directory` has written to is lost, until the operator confirms
+/// the stored key. Nothing else shows that another copy of the directory has not replaced the key.
+pub(crate) fn check_may_start_folder(directory: &Path) -> Result<(), DeploymentError> {
+    let record = Record::read(directory)?;
+    let is_recent = |time| Timestamp::now().seconds - time < CONFIRMATION_SECONDS;
+    if record.saved.is_empty() || record.confirmed_at.is_some_and(is_recent) {
+        return Ok(());
+    }
+    Err(refused(
+        "the backup folder is new. To check that your stored recovery key will open it, run 'kes \
+         recovery-key confirm', and repeat this",
+    ))
+}
+
 /// Fails if `directory` has a recovery key that could not restore a snapshot with one of the
 /// `root_keys`, which are IDs. `way_out` overrides that.
 pub fn check_root_keys(
@@ -294,8 +319,8 @@ pub fn check_root_keys(
     match root_keys.iter().find(is_missing) {
         Some(id) if record.recipient().is_some() => Err(DeploymentError::Refused(format!(
             "the backup folder lacks root key {id}, so the recovery key could not restore new \
-             snapshots. Put the key into the nodes' folders in '{}', and with all backup machines \
-             working, {SAVE_DIRECTORY}. In an emergency, add '{way_out}'",
+             snapshots. Put the key into the nodes' folders in '{}', and {SAVE_DIRECTORY}. In an \
+             emergency, add '{way_out}'",
             directory.display()
         ))),
         _ => Ok(()),
@@ -333,8 +358,9 @@ pub(crate) fn check_no_replacement(directory: &Path) -> Result<(), DeploymentErr
     Ok(())
 }
 
-/// Returns why the recovery key may not restore `directory` as it is now, if there is a reason.
-pub fn finding(directory: &Path) -> Result<Option<Finding>, DeploymentError> {
+/// Returns whether the recovery key restores `directory` as it is now. With `has_bucket`, the
+/// snapshots are in a bucket, which needs no such key.
+pub fn finding(directory: &Path, has_bucket: bool) -> Result<Finding, DeploymentError> {
     let record = Record::read(directory)?;
     let name = directory.display();
     let finding = if record.unconfirmed.is_some() {
@@ -351,21 +377,24 @@ pub fn finding(directory: &Path) -> Result<Option<Finding>, DeploymentError> {
         )
     } else if record.recipient.is_some() {
         if Current::read(directory)?.is_some_and(|current| current.digest == record.saved) {
-            return Ok(None);
+            let message = format!("the backup folder has the current '{name}'");
+            let action = "check your stored recovery key with 'kes backup --check'";
+            return Ok(Finding::new(Severity::Note, "recovery_key", message, action).routine());
         }
-        let message = format!("the backup folder lacks the latest changes of '{name}'");
+        let message = format!("a backup folder lacks the latest changes of '{name}'");
         Finding::new(
             Severity::Warning,
             "directory_not_saved",
             message,
             SAVE_DIRECTORY,
         )
-    } else if NodeConfig::read_all(directory)?[0].runs_on_this_machine()? {
-        return Ok(None);
     } else {
         let message = format!("there is no recovery key, so a restore needs your copy of '{name}'");
         let action = "run 'kes recovery-key new'";
-        Finding::new(Severity::Note, "recovery_key_missing", message, action)
+        Finding {
+            is_routine: has_bucket || NodeConfig::read_all(directory)?[0].runs_on_this_machine()?,
+            ..Finding::new(Severity::Note, "recovery_key_missing", message, action)
+        }
     };
-    Ok(Some(finding))
+    Ok(finding)
 }

@@ -11,7 +11,9 @@ use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
 use tempfile::TempDir;
 
 use super::open::Opened;
-use super::save::{Current, check_no_replacement, check_root_keys, finding};
+use super::save::{
+    Current, check_may_start_folder, check_no_replacement, check_root_keys, finding,
+};
 use super::*;
 use crate::directory::layout::Layout;
 use crate::directory::node_config::NodeConfig;
@@ -121,8 +123,8 @@ impl Machine {
         init::run(&request, drop).map_err(|error| error.to_string())
     }
 
-    fn code(&self) -> Option<&'static str> {
-        finding(&self.path("ours")).unwrap().map(|one| one.code)
+    fn code(&self) -> &'static str {
+        finding(&self.path("ours"), false).unwrap().code
     }
 }
 
@@ -285,21 +287,21 @@ async fn forged_renamed_and_damaged_files_are_rejected() {
 async fn a_former_key_stays_in_use_until_its_successor_is_confirmed() {
     let mut machine = Machine::new();
     let directory = machine.path("ours");
-    assert_eq!(machine.code(), Some("directory_not_saved"));
+    assert_eq!(machine.code(), "directory_not_saved");
     machine.save();
-    assert_eq!(machine.code(), None);
+    assert_eq!(machine.code(), "recovery_key");
 
     assert!(create_key(&directory).unwrap() && create_key(&directory).is_err());
     let successor = stored_key(&directory);
     assert!(confirm_key(&directory, &machine.key).is_err() && directory.join(KEY_FILE).exists());
-    assert_eq!(machine.code(), Some("recovery_key_unconfirmed"));
+    assert_eq!(machine.code(), "recovery_key_unconfirmed");
     assert!(check_no_replacement(&directory).is_err());
     machine.write("ours/inventory.yml", "changed");
     machine.save();
     assert!(machine.open().unwrap().later_file.is_none());
 
     assert!(confirm_key(&directory, &successor).unwrap() && !directory.join(KEY_FILE).exists());
-    assert_eq!(machine.code(), Some("directory_not_saved"));
+    assert_eq!(machine.code(), "directory_not_saved");
     machine.save();
     assert!(machine.open().unwrap().later_file.is_some());
     machine.key = successor;
@@ -320,7 +322,8 @@ async fn a_colleague_gets_the_current_directory_and_then_outdates_the_first_copy
     assert!(!machine.path("second").exists());
 
     machine.hand_over("new/kes-cluster").unwrap();
-    assert!(finding(&machine.path("new/kes-cluster")).unwrap().is_none());
+    let state = finding(&machine.path("new/kes-cluster"), false).unwrap();
+    assert_eq!(state.code, "recovery_key");
     assert_eq!(machine.try_save("new/kes-cluster"), Ok(None));
     assert!(!machine.path("new/kes-cluster/admin.apikey").exists());
 
@@ -343,6 +346,43 @@ async fn a_root_key_counts_as_saved_only_once_the_folder_has_it() {
     assert!(check().is_err());
     machine.save();
     assert!(check().is_ok());
+}
+
+#[tokio::test]
+async fn a_new_folder_needs_the_stored_key_once_more() {
+    let machine = Machine::new();
+    let directory = machine.path("ours");
+    assert!(check_may_start_folder(&directory).is_ok());
+    machine.save();
+    assert!(check_may_start_folder(&directory).is_err());
+
+    confirm_key(&directory, &machine.key).unwrap();
+    assert!(check_may_start_folder(&directory).is_ok());
+    Record::edit(&directory, |record| record.confirmed_at = Some(1)).unwrap();
+    assert!(check_may_start_folder(&directory).is_err());
+}
+
+#[tokio::test]
+async fn a_backup_machine_that_was_left_out_keeps_the_warning() {
+    let machine = Machine::new();
+    let directory = machine.path("ours");
+    let current = Current::prepare(&directory).unwrap().unwrap();
+    let code = || finding(&directory, false).unwrap().code;
+
+    current.record_partly_saved("stem").unwrap();
+    assert_eq!(code(), "directory_not_saved");
+    current.record_saved("stem").unwrap();
+    assert_eq!(code(), "recovery_key");
+}
+
+#[tokio::test]
+async fn a_copy_of_a_node_is_not_saved_as_a_member() {
+    let machine = Machine::new();
+    let config = fs::read_to_string(machine.path("ours/node1/config.yml")).unwrap();
+    machine.write("ours/node1.bak/config.yml", &config);
+
+    let error = Current::prepare(&machine.path("ours")).err().unwrap();
+    assert!(error.to_string().contains("configure the same node"));
 }
 
 #[test]

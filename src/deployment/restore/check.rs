@@ -136,8 +136,13 @@ impl Check<'_> {
         if files.is_empty() {
             return Err(DeploymentError::usage(
                 "kes backup",
-                "'--check' needs a root key file: add '--recovery-key -', or name your archived \
-                 kes-cluster in '--from', or the file in '--root-key'",
+                match contents {
+                    Some(_) => "the root key is outside kes-cluster; name its file in '--root-key'",
+                    None => {
+                        "'--check' needs a root key file: add '--recovery-key -', or name your \
+                         archived kes-cluster in '--from', or the file in '--root-key'"
+                    }
+                },
             ));
         }
         Ok(files)

@@ -12,7 +12,7 @@ use crate::DeploymentError;
 use crate::directory::deployed::Deployed;
 use crate::directory::node_config::NodeConfig;
 use crate::playbook::report::Report;
-use crate::recovery::save::{Current, add_known_file, check_is_known};
+use crate::recovery::save::{Current, add_known_file, check_is_known, check_may_start_folder};
 use crate::restore::settings::cluster_id_of;
 
 /// The backup folder of the packaged job.
@@ -42,7 +42,16 @@ pub(super) fn check_is_current(
     let cluster = cluster_id_of(&NodeConfig::read_all(directory)?).or(restored_id);
 
     let reports = inventory.backup.working.iter();
-    for newest in reports.filter_map(|(_, report)| newest_file(report, cluster.as_ref()?)) {
+    let files = reports.filter_map(|(_, report)| newest_file(report, cluster.as_ref()?));
+    let files = files.collect::<Vec<_>>();
+    if files.is_empty() && !inventory.backup.working.is_empty() {
+        return match check_may_start_folder(directory) {
+            Err(_) if request.keeps_host_files => Ok(false),
+            result => result.map(|()| true),
+        };
+    }
+
+    for newest in files {
         match check_is_known(directory, &newest, "add '-e kes_outdated_directory=true'") {
             Ok(()) => {}
             Err(_) if request.may_be_outdated && request.is_check => {}
@@ -85,7 +94,11 @@ impl Plan {
                 && inventory.backup.failed.is_empty()
                 && !request.is_check
             {
-                current.record_saved(&file.stem)?;
+                if inventory.backup.dead.is_empty() {
+                    current.record_saved(&file.stem)?;
+                } else {
+                    current.record_partly_saved(&file.stem)?;
+                }
             }
             return Ok(false);
         }
