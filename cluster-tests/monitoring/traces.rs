@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -321,8 +322,9 @@ const LATENCY_MAX: Duration = Duration::from_secs(5);
 const EXPORT_DELAY: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn traces_are_exported_over_http_and_flushed_at_shutdown() {
+async fn traces_are_exported_over_http_despite_a_busy_reply_and_flushed_at_shutdown() {
     let receiver = Receiver::http().await;
+    receiver.is_busy_once.store(true, Ordering::Relaxed);
     let endpoint = format!("http://127.0.0.1:{}", receiver.port);
     let mut traced = TracedServer::start(&endpoint, "    protocol: http\n");
     traced.highest_latency(3).await;

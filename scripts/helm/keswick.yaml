@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 757348962 42369
+# Chart: 14178324 43137
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -72,6 +72,14 @@ data:
         skip_auth: true
       /v1/ready:
         skip_auth: true
+    audit:
+      file:
+        keep:
+          size: "1073741824"
+        path: /var/log/kes/audit.jsonl
+        rotate:
+          size: "104857600"
+      mode: best-effort
     cluster:
       address: :7374
       advertise: ${KES_ADVERTISE}
@@ -263,7 +271,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.12.0"
   annotations:
-    checksum/template: 0790d4141923cd59edc6a2b65cd9096bc9486e53f1d18905e178d2c7300a0dd1
+    checksum/template: 4b8f876a5c078f06d46e9b2f00413e4d6dc0c4253d666a8b743a48a2abd4eba8
 spec:
   replicas: 3
   serviceName: keswick-nodes
@@ -289,7 +297,7 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         # Most settings can be applied by a restart only: there is nobody to send a signal.
-        checksum/config: b54641de21aa0f2a1cc860c6b174b9a0f1c79aed1ce874e48975c94b1338ed9b
+        checksum/config: 1203da387999015dfbc91d8f296bb58bb8211eeb03d7c364810e4b9311a47a85
     spec:
       automountServiceAccountToken: false
       securityContext:
@@ -438,6 +446,9 @@ spec:
             - name: data
               mountPath: /var/backups/kes
               subPath: snapshots
+            - name: data
+              mountPath: /var/log/kes
+              subPath: audit
       volumes:
         - name: config
           projected:

@@ -18,6 +18,8 @@ pub struct ConfigSummary {
     pub host: String,
     /// Values of the settings that should be the same on all members.
     pub shared: BTreeMap<String, String>,
+    /// Identities in `tls.proxy`.
+    pub tls_proxies: Vec<String>,
     /// The configured settings without secrets, one per line.
     pub listing: String,
     /// The certificate files and folders to watch.

@@ -174,6 +174,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
             ..log.facts()
         }),
         settings: config.shared.clone(),
+        tls_proxies: config.tls_proxies.clone(),
         config: config_facts(api),
         login_problems: login_problems(api),
         lookup_problems: Resolver::system().warnings(),

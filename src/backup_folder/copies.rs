@@ -145,6 +145,8 @@ impl<'a> Copies<'a> {
         ca_file: Option<&Path>,
     ) -> Result<(), BackupError> {
         self.index.confirmed = Some(newest.to_owned());
+        // Keep only the hour, so that a quiet cluster's index is not written every minute.
+        self.index.confirmed_hour = Some(Timestamp::now().seconds / 3600 * 3600);
         self.index.settings.clone_from(&listing.settings);
         self.index.directory = Newest::in_folder(self.folder, &self.cluster)?.map(|file| file.stem);
         if let Some(file) = ca_file {
@@ -223,8 +225,8 @@ impl<'a> Copies<'a> {
         }
         (self.report)(Event::Warning(format!(
             "'{}' may have the last copy of a key, because the cluster has never compared it with \
-             a later snapshot. It is kept; check it with 'kes cluster snapshot merge --dry-run \
-             FILE'",
+             a later snapshot, as after the loss of a node. It is kept, and needs no action unless \
+             a key is missing: then run 'kes cluster snapshot merge --dry-run FILE'",
             self.folder.join(&marked.name).display()
         )));
         self.names.insert(marked);

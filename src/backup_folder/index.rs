@@ -21,6 +21,9 @@ use crate::digest::DigestReader;
 pub struct Index {
     /// Name of the newest file that a member has confirmed.
     pub(crate) confirmed: Option<String>,
+    /// Unix time of the start of the hour of the last confirmation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub confirmed_hour: Option<i64>,
     /// Digests of the settings on which the members must agree, at the last confirmation.
     pub(crate) settings: BTreeMap<String, String>,
     /// Digests of the authorities and certificates from `kes` that the job has trusted then.

@@ -123,10 +123,12 @@ impl Confirmations {
         // These members were removed, but may still serve clients. They report no applied index, so
         // they always count as unconfirmed.
         let status = &self.target.as_ref()?.status;
-        let former = status
-            .former_members
-            .iter()
-            .map(|name| (name.clone(), "a former member"));
+        let former = status.former_members.iter().map(|name| {
+            (
+                name.clone(),
+                "a former member, which matters only if its old machine still runs",
+            )
+        });
         Some(current.chain(former).collect())
     }
 }

@@ -282,7 +282,12 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
             for (at, text) in policy.unknown_key_errors() {
                 reader.record_void_restriction(at, text);
             }
-            reader.close(&policy);
+            // Closing the section would also report those keys as ignored.
+            if policy.unknown_key_errors().next().is_none() {
+                reader.close(&policy);
+            } else {
+                reader.record_misplaced_sections(&policy);
+            }
         }
         raw_policies.push(raw);
     }

@@ -262,9 +262,7 @@ impl<'a> Reader<'a> {
     /// Reports the unread keys in `section` as unknown. Call this after reading a section that has
     /// a fixed set of keys.
     pub(crate) fn close(&mut self, section: &Section) {
-        for (at, text) in section.misplaced_section_errors() {
-            self.record_error(at, text);
-        }
+        self.record_misplaced_sections(section);
 
         for IgnoredKey { at, text, is_hint } in section.unknown_key_warnings() {
             if is_hint {
@@ -272,6 +270,13 @@ impl<'a> Reader<'a> {
             } else {
                 self.warn(at, text);
             }
+        }
+    }
+
+    /// Records an error for each section that has no effect inside `section`.
+    pub(crate) fn record_misplaced_sections(&mut self, section: &Section) {
+        for (at, text) in section.misplaced_section_errors() {
+            self.record_error(at, text);
         }
     }
 

@@ -158,8 +158,10 @@ impl Section {
             let advice = legacy_advice(&path);
             let similar_key = self.similar_known_key(name);
             let may_explain_error = advice.is_some_and(|advice| advice != RETRY_ADVICE);
-            // A misspelled keystore type may be the cause of the error "no keystore specified".
-            let is_hint = may_explain_error || similar_key.is_some() || self.path == "keystore";
+            // An ignored key in the keystore's section may be the cause of an error such as "no
+            // keystore specified" or "no approle ID specified".
+            let is_hint =
+                may_explain_error || similar_key.is_some() || self.path.starts_with("keystore");
 
             let text = match (advice, similar_key) {
                 (Some(advice), _) => {

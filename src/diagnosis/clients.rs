@@ -35,7 +35,10 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
         .iter()
         .filter(|(_, report)| report.more_clients > 0)
         .map(|(node, report)| {
-            let message = format!("further clients with problems: {}", report.more_clients);
+            let message = format!(
+                "has further clients with problems, which are not listed: {}",
+                report.more_clients
+            );
             Finding::new(
                 Note,
                 "more_clients",
@@ -72,6 +75,11 @@ fn merge(node_problems: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
     };
     let context = match latest.kind {
         Kind::Handshake | Kind::RejectedCertificate => "TLS handshake failed: ",
+        Kind::Denied => "a client lacks a right: ",
+        Kind::MissingKey | Kind::RemovedKey | Kind::DisabledKey | Kind::BadCiphertext => {
+            "a client's request has failed: "
+        }
+        Kind::InvalidBody | Kind::InvalidRequest => "a client has sent an invalid request: ",
         _ => "",
     };
     let message = format!("{context}{} ({occurrences})", latest.message);

@@ -84,8 +84,8 @@ fn two_leaders(observations: &Observations<'_>) -> Option<Finding> {
         .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name))
         .collect::<Vec<_>>();
 
-    let message =
-        "lead two clusters with the same ID, which can create different keys with one name";
+    let message = "the cluster has split into two with the same ID, which can create different \
+                   keys with one name";
     let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in \
                   repair/recovery.md";
 
@@ -117,7 +117,7 @@ pub fn differing_settings(nodes: &BTreeMap<&str, &BTreeMap<String, String>>) -> 
                 .iter()
                 .filter_map(|(node, settings)| Some((*node, settings.get(setting)?.as_str())));
             Some(format!(
-                "`{setting}` differs: {}",
+                "the setting `{setting}` differs between the nodes: {}",
                 describe_difference(values)?
             ))
         })
@@ -151,7 +151,8 @@ fn lagging_members(observations: &Observations<'_>) -> Vec<Finding> {
 
     lagging
         .map(|(name, lag)| {
-            let message = format!("is {lag} log entries behind the leader");
+            let message =
+                format!("lacks recent changes: it is {lag} log entries behind the leader");
             let action = "if it does not catch up, see 'KesFollowerLagging' in repair/alerts.md";
             Finding::new(Warning, "member_lags", message, action).on([name.as_str()])
         })
@@ -168,8 +169,8 @@ fn no_essential_key(observations: &Observations<'_>) -> Option<Finding> {
             .members()
             .all(|(_, facts)| facts.essential_keys.is_empty());
 
-    let message = "`cluster.without_quorum` is set, but no key is essential, so MinIO could not \
-                   start without a quorum";
+    let message = "MinIO could not start while most nodes are down, because \
+                   `cluster.without_quorum` applies to no key yet";
     let action = "if you use MinIO, run 'kes access grant NAME', or \
                   'kes cluster essential-key add' with its default key";
     is_missing.then(|| Finding::new(Note, "no_essential_key", message.to_owned(), action))
@@ -179,7 +180,7 @@ fn no_essential_key(observations: &Observations<'_>) -> Option<Finding> {
 fn unprotected_default_keys(observations: &Observations<'_>) -> Option<Finding> {
     let stores = observations.unprotected_object_stores.join(", ");
     let message =
-        format!("object stores whose default key can be removed, or created again: {stores}");
+        format!("the default key of the object store {stores} is not protected against removal");
     let action = "run 'kes access grant NAME'";
     (!stores.is_empty()).then(|| Finding::new(Note, "default_key_unprotected", message, action))
 }
@@ -200,7 +201,9 @@ fn slow_links(observations: &Observations<'_>) -> Vec<Finding> {
     distinct_links
         .into_iter()
         .map(|(nodes, ms)| {
-            let message = format!("a round trip between these members takes at least {ms} ms");
+            let message = format!(
+                "the network between these members is slow: a round trip takes at least {ms} ms"
+            );
             Finding::new(Warning, "slow_network", message, action).on(nodes)
         })
         .collect()
@@ -234,7 +237,8 @@ fn leader_changes(observations: &Observations<'_>) -> Option<Finding> {
 fn key_limit(observations: &Observations<'_>) -> Option<Finding> {
     let keys = observations.members().map(|(_, facts)| facts.keys).max()?;
     let severity = Severity::critical_if(keys >= CLUSTER_KEYS_MAX as u64);
-    let message = format!("the cluster has {keys} of at most {CLUSTER_KEYS_MAX} keys");
+    let message =
+        format!("the cluster is nearly full: it has {keys} of at most {CLUSTER_KEYS_MAX} keys");
     let action = "keep a snapshot, and remove keys that are no longer needed; see 'KesManyKeys' in \
                   repair/alerts.md";
     (keys >= MANY_CLUSTER_KEYS as u64).then(|| Finding::new(severity, "key_limit", message, action))
@@ -273,7 +277,8 @@ fn memory_limit(observations: &Observations<'_>) -> Option<Finding> {
         "at the limit, new keys, versions and secrets will be refused"
     };
     let message = format!(
-        "needs {} MiB of memory for a start or a snapshot, and may use {} MiB; {effect}",
+        "is short of memory: it needs {} MiB of memory for a start or a snapshot, and may use {} \
+         MiB; {effect}",
         needed.div_ceil(1 << 20),
         limit >> 20
     );
@@ -363,7 +368,8 @@ fn feature_level(observations: &Observations<'_>) -> Option<Finding> {
         )
     };
     let message = format!(
-        "the cluster has feature level {level}, and cannot use the features of level {newest} yet"
+        "the upgrade is unfinished: the cluster has feature level {level}, and cannot use the \
+         features of level {newest} yet"
     );
     Some(Finding::new(severity, "feature_level", message, action).on(older))
 }

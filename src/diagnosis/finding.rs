@@ -71,19 +71,39 @@ pub struct Finding {
     /// Names of the affected keys.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub keys: BTreeSet<String>,
+    /// The affected object store as the user has named it, if a command checks several things.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
     /// Name of the affected bucket of an object store, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
     /// Some of the affected objects in that bucket.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub objects: Vec<AffectedObject>,
-    /// What was found.
+    /// What is wrong, in one sentence.
     pub message: String,
+    /// Further facts and figures, or an empty text.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub facts: String,
     /// The next step, or the section of the manual that describes it.
     pub action: Cow<'static, str>,
     /// Whether this is a note that needs no action, and that the user has to ask for.
     #[serde(skip)]
     pub is_routine: bool,
+}
+
+/// The result of the check of an object store.
+#[derive(Serialize)]
+pub struct CheckedStore {
+    /// The store as the user has named it.
+    pub name: String,
+    /// Whether the check has passed.
+    pub ok: bool,
+    /// Name of the store's default key, if it has reported one.
+    pub default_key: Option<String>,
+    /// The findings of the check.
+    #[serde(skip)]
+    pub findings: Vec<Finding>,
 }
 
 /// One version of an object in a store.
@@ -109,6 +129,8 @@ impl Finding {
             nodes: BTreeSet::new(),
             client: None,
             keys: BTreeSet::new(),
+            store: None,
+            facts: String::new(),
             bucket: None,
             objects: Vec::new(),
             message: message.into(),
@@ -118,7 +140,7 @@ impl Finding {
     }
 
     /// Marks the finding as [routine](Self::is_routine) if it is a note.
-    pub(crate) fn routine(self) -> Self {
+    pub fn routine(self) -> Self {
         self.routine_if(true)
     }
 

@@ -23,7 +23,7 @@ mod tests;
 
 pub use clocks::CORRECT_CLOCKS;
 pub use cluster::differing_settings;
-pub use finding::{AffectedObject, Diagnosis, Finding, Severity};
+pub use finding::{AffectedObject, CheckedStore, Diagnosis, Finding, Severity};
 pub use observations::{Observations, SurveyFailure};
 pub use reachability::CHECK_DATES;
 pub use sites::risk_of_voter_sites;

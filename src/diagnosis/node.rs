@@ -130,8 +130,8 @@ fn cannot_restart(report: &NodeReport) -> Option<Finding> {
 
 fn failed_reload(report: &NodeReport) -> Option<Finding> {
     let message = "its last reload failed, so it may not use the settings in its files";
-    let action = "run 'kes reload', which prints the cause; after SIGHUP, it is on the server's \
-                  standard error";
+    let action = "read the cause in the server's log, or run 'kes server --check' with its \
+                  configuration";
     report
         .config
         .reload_failed
@@ -155,8 +155,8 @@ fn missing_cluster_id(report: &NodeReport) -> Option<Finding> {
     let is_missing = !id.is_empty() && report.config.cluster_id.is_none();
 
     let message = format!(
-        "its configuration gives clients rights to keys, but lacks `cluster.id: \"{id}\"`; nodes \
-         with empty volumes would serve these clients as a new cluster"
+        "would start as a new, empty cluster if the volumes were lost, because its configuration \
+         lacks `cluster.id: \"{id}\"`"
     );
     let action = "with the Helm chart, set `config.cluster.id` in your values, and upgrade; \
                   otherwise run 'kes cluster save-id', or add the setting on each node";
@@ -187,7 +187,7 @@ fn unable_unseal_services(report: &NodeReport) -> Option<Finding> {
     Some(Finding::new(
         Warning,
         "unseal_service_unused",
-        message,
+        format!("an unseal service could not start this node: {message}"),
         WRAP_OR_REMOVE_SERVICE,
     ))
 }
@@ -213,9 +213,13 @@ fn unconfigured_unseal_services(report: &NodeReport) -> Option<Finding> {
 
 /// Reports a root key that is in more than one line of the node's root key file.
 fn repeated_root_key(report: &NodeReport) -> Option<Finding> {
-    let message = report.config.secrets.as_ref()?.repetition.as_ref()?;
+    let facts = report.config.secrets.as_ref()?.repetition.clone()?;
+    let message = "its root key file has one key several times, which can prevent a start";
     let action = "keep one line, and reload; 'kes server --check' says what opens each line";
-    Some(Finding::new(Warning, "root_key_repeated", message, action))
+    Some(Finding {
+        facts,
+        ..Finding::new(Warning, "root_key_repeated", message, action)
+    })
 }
 
 fn plain_root_key(report: &NodeReport) -> Option<Finding> {
@@ -242,7 +246,7 @@ fn keystore(report: &NodeReport) -> Option<Finding> {
         .filter(|keystore| keystore.state != "ok")?;
 
     let mut message = format!(
-        "keystore ({}): {} since {}: {}",
+        "cannot use its keystore ({}): {} since {}: {}",
         keystore.kind, keystore.state, keystore.since, keystore.error
     );
     if !report.cache.offline_until.is_empty() {
@@ -397,9 +401,14 @@ fn disk_space(report: &NodeReport) -> Option<Finding> {
     // Below `needed_bytes`, the node is not ready, and `readiness` reports the full disk.
     let low_range = facts.needed_bytes..warning_bytes(facts.needed_bytes);
     let action = "free space; see 'KesDiskFillingUp' in repair/alerts.md";
-    low_range
-        .contains(&facts.free_bytes)
-        .then(|| Finding::new(Warning, "disk_space", free_space(facts), action))
+    low_range.contains(&facts.free_bytes).then(|| {
+        Finding::new(
+            Warning,
+            "disk_space",
+            format!("its disk is nearly full: {}", free_space(facts)),
+            action,
+        )
+    })
 }
 
 fn slow_disk(report: &NodeReport) -> Option<Finding> {
@@ -411,10 +420,12 @@ fn slow_disk(report: &NodeReport) -> Option<Finding> {
     let facts = report.cluster.as_ref()?;
     let message = match (facts.slow_fsyncs, facts.slow_write_seconds) {
         (slow @ SLOW_FSYNCS_MIN.., _) => {
-            format!("{slow} of its last 64 fsyncs took longer than {SLOW_FSYNC:?}")
+            format!(
+                "its disk is slow: {slow} of its last 64 fsyncs took longer than {SLOW_FSYNC:?}"
+            )
         }
         (_, Some(seconds)) => format!(
-            "a write to the disk of {} has taken {seconds} s",
+            "its disk is slow: a write to the disk of {} has taken {seconds} s",
             facts.directory
         ),
         (_, None) => return None,
@@ -431,14 +442,20 @@ pub(crate) fn high_usage(usage: &Usage) -> Option<(u64, u64)> {
 
 fn memory(report: &NodeReport) -> Option<Finding> {
     let (used, limit) = high_usage(&report.memory)?;
-    let message = format!("uses {} of {} MiB of memory", used >> 20, limit >> 20);
+    let message = format!(
+        "is nearly out of memory: it uses {} of {} MiB",
+        used >> 20,
+        limit >> 20
+    );
     let action = "give the server more memory; see 'Memory and disk' in reference/limits.md";
     Some(Finding::new(Warning, "memory", message, action))
 }
 
 fn open_files(report: &NodeReport) -> Option<Finding> {
     let (used, limit) = high_usage(&report.open_files)?;
-    let message = format!("has {used} of at most {limit} files and sockets open");
+    let message = format!(
+        "will soon refuse connections: it has {used} of at most {limit} files and sockets open"
+    );
     let action = "raise the limit, or add servers; see 'Requests' in reference/limits.md";
     Some(Finding::new(Warning, "open_files", message, action))
 }

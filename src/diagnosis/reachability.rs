@@ -126,10 +126,7 @@ fn report_each_outage_once(
     }
 
     for finding in down_findings {
-        finding.message += &format!(
-            "; this command cannot reach {} either",
-            addresses.join(", ")
-        );
+        finding.facts = format!("this command cannot reach {} either", addresses.join(", "));
     }
     server_findings.retain(|finding| finding.code != SERVER_UNREACHABLE);
 }
@@ -249,10 +246,17 @@ fn unreachable_member(
         return None;
     }
 
+    let mut reports = observations.nodes.values();
+    let is_upgrading = reports.any(|other| other.not_ready.contains_key(Phase::Upgrading.as_str()));
     let action = match member.absence_cause() {
         AbsenceCause::Clock => "compare the clocks of both nodes, and synchronize them (NTP)",
         AbsenceCause::Sealed => {
             "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md"
+        }
+        // Such a cluster refuses a replacement.
+        AbsenceCause::OtherDataDirectory if is_upgrading => {
+            "mount its volume; if that is lost, run 'kes cluster remove NAME', and add it again \
+             after the upgrade"
         }
         AbsenceCause::OtherDataDirectory => {
             "mount its volume; if that is lost, run 'kes cluster replace NAME'"

@@ -148,8 +148,8 @@ fn versions_of_keys(observations: &Observations<'_>) -> Option<Finding> {
         .collect::<BTreeSet<_>>();
 
     let message = format!(
-        "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions, or \
-         {SIGNING_KEY_VERSIONS_MAX} for a signing key"
+        "some keys will stop rotating within 30 days, at the limit of {KEY_VERSIONS_MAX} \
+         versions, or {SIGNING_KEY_VERSIONS_MAX} for a signing key"
     );
     (!keys.is_empty()).then(|| Finding {
         keys,
@@ -163,7 +163,9 @@ fn versions_of_cluster(observations: &Observations<'_>) -> Option<Finding> {
         .members()
         .find_map(|(_, facts)| high_usage(&facts.versions))?;
 
-    let message = format!("the cluster has {used} of at most {limit} key versions");
+    let message = format!(
+        "keys will soon stop rotating: the cluster has {used} of at most {limit} key versions"
+    );
     Some(Finding::new(
         Warning,
         "version_limit",

@@ -93,10 +93,11 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     .or_else(|| next_join_secret_step(&members, is_complete));
 
     let mut findings = root_key.into_iter().chain(join_secret).collect::<Vec<_>>();
-    if !is_complete {
-        for finding in &mut findings {
-            finding.message +=
-                "; not all members report their secrets, and each step must be done on all of them";
+    for finding in &mut findings {
+        if !is_complete {
+            finding.facts =
+                "not all members report their secrets, and each step must be done on all of them"
+                    .to_owned();
         }
     }
     findings
@@ -116,7 +117,8 @@ fn not_loaded(
             .is_some_and(|files| differs(files, member.facts))
     });
 
-    let message = format!("`cluster.{setting}` differs from what the node has loaded");
+    let message =
+        format!("needs a reload: `cluster.{setting}` differs from what the node has loaded");
     let action = "run 'kes reload', which names any obstacle; see operate/root-key.md";
     let finding =
         Finding::new(Warning, code, message, action).on(outdated_members.map(|member| member.name));
@@ -197,15 +199,19 @@ fn unused_key(lists: &SecretLists<'_>, unused: &String, active: &str) -> Finding
          in operate/root-key.md"
     };
 
-    let message =
-        format!("has loaded the unused root key {unused} besides the active one, {active}");
+    let message = format!(
+        "a rotation of the root key is unfinished: it has loaded the unused root key {unused} \
+         besides the active one, {active}"
+    );
     Finding::new(Note, ROOT_KEY, message, action)
 }
 
 /// Reports the root key `former`, which is still loaded although `active` has replaced it.
 fn former_key(members: &[Member<'_>], is_complete: bool, former: &str, active: &str) -> Finding {
-    let message =
-        format!("has loaded the former root key {former} besides the active one, {active}");
+    let message = format!(
+        "a rotation of the root key is unfinished: it has loaded the former root key {former} \
+         besides the active one, {active}"
+    );
 
     let may_be_needed = !is_complete || members.iter().any(|member| member.facts.has_old_records);
     if may_be_needed {
@@ -242,8 +248,8 @@ fn inactive_first_key(lists: &SecretLists<'_>, first: &String, active: &str) -> 
     };
 
     let message = format!(
-        "the first root key is {first}, but the data and new snapshots are encrypted with root key \
-         {active}"
+        "a rotation of the root key is unfinished: the first root key is {first}, but the data and \
+         new snapshots are encrypted with root key {active}"
     );
     Finding::new(Warning, ROOT_KEY, message, action)
         .on(lists.members(|loaded| loaded.first() == Some(first)))
@@ -266,7 +272,7 @@ fn next_join_secret_step(members: &[Member<'_>], is_complete: bool) -> Option<Fi
     let differing = lists.members(|loaded| loaded.first() != Some(first));
     if !differing.is_empty() {
         let message = format!(
-            "has another first join secret than {}",
+            "a change of the join secret is unfinished: it has another first join secret than {}",
             lists
                 .members(|loaded| loaded.first() == Some(first))
                 .join(", ")
@@ -292,7 +298,12 @@ fn next_join_secret_step(members: &[Member<'_>], is_complete: bool) -> Option<Fi
     };
 
     Some(
-        Finding::new(Warning, JOIN_SECRET, "accepts a second join secret", action)
-            .on(lists.members(|loaded| loaded.contains(other))),
+        Finding::new(
+            Warning,
+            JOIN_SECRET,
+            "a change of the join secret is unfinished: it accepts a second join secret",
+            action,
+        )
+        .on(lists.members(|loaded| loaded.contains(other))),
     )
 }

@@ -75,7 +75,8 @@ fn takeover(observations: &Observations<'_>) -> Option<Finding> {
         .members()
         .map(|(_, facts)| &facts.takeover_excluded);
     let message = format!(
-        "a site has taken over from {}; unknown keys, creates and rotations get 503",
+        "keys cannot be created or rotated, and unknown keys get 503, because the remaining nodes \
+         have continued without {}",
         // Members list the excluded nodes only until the takeover is ended. If no member has such a
         // list, there is nothing to report.
         excluded.find(|names| !names.is_empty())?.join(", ")

@@ -8,6 +8,7 @@
 use std::fmt;
 
 use keswick_base::text::duration::display_seconds;
+use keswick_base::text::units::uptime;
 use keswick_wire::backup_job::BackupJobStatus;
 use keswick_wire::diagnosis::{FolderFacts, MemberFacts, ScheduledSnapshots};
 use serde::Serialize;
@@ -181,9 +182,14 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     if let Some(job) = backup_job(observations).filter(|job| job.is_overdue) {
         let action = "read 'journalctl -u kes-backup' on the backup machine. If you no longer run \
                       the job, revoke its access";
-        let message = format!("the backup is overdue: {job}");
+        let message = match job.confirmed_age.map(uptime) {
+            Some(age) => format!("the backup is overdue: its job last succeeded {age} ago"),
+            None => "the backup is overdue: its job has never succeeded".to_owned(),
+        };
         findings.push(Finding::new(Warning, "backup_overdue", message, action));
     }
+
+    findings.extend(key_without_copy(observations));
 
     for (name, facts) in observations.members() {
         let Some(scheduled) = &facts.snapshots else {
@@ -252,6 +258,27 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
     findings
 }
 
+/// Reports a used key that is a day old, and that neither a job, a bucket nor a download has.
+fn key_without_copy(observations: &Observations<'_>) -> Option<Finding> {
+    let key_age = youngest_age(observations, |facts| facts.newest_used_key)?;
+    let job = backup_job(observations).unwrap_or_default();
+    let copy_ages = [
+        Backup::of(observations)?.age(),
+        job.unconfirmed_age,
+        youngest_age(observations, |facts| facts.snapshot_downloaded),
+    ];
+
+    let message = match copy_ages.into_iter().flatten().min() {
+        // An overdue job has its own finding.
+        _ if job.is_overdue => return None,
+        Some(age) if age <= key_age => return None,
+        Some(_) => "the last backup lacks a key that clients use",
+        None => "there is no backup: keys that clients use exist only on the nodes",
+    };
+    let action = "run the backup job; see 'Set up the backup' in operate/backup.md";
+    Some(Finding::new(Warning, "backup_missing", message, action))
+}
+
 /// Returns the state of the backup jobs at the member that has the most recent knowledge.
 fn backup_job(observations: &Observations<'_>) -> Option<BackupJobStatus> {
     let reports = observations
@@ -283,8 +310,8 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
         folder.kind == FolderFacts::SNAPSHOTS && folder.free_bytes < folder.low_bytes
     });
     let message = format!(
-        "snapshots in '{directory}' that are marked as unverified, and stay until you move them: \
-         {}, with {} KiB",
+        "keeps old snapshots in '{directory}' that may have a key which the cluster lacks: {}, \
+         with {} KiB",
         scheduled.unverified_files,
         scheduled.unverified_bytes.div_ceil(1024)
     );
@@ -333,43 +360,51 @@ fn latest_snapshot(observations: &Observations<'_>) -> Option<Finding> {
         .filter_map(|(now, facts)| Some(is_overdue(facts.snapshots.as_ref()?, now)))
         .collect::<Vec<_>>();
     // Warn only if every schedule is overdue, because one recent snapshot is enough.
-    let (severity, action) = if are_overdue.is_empty() {
+    let (severity, message, action) = if are_overdue.is_empty() {
         (
             Note,
+            "there is no backup: the nodes write no snapshots",
             "set `cluster.snapshots`, unless a job saves snapshots; see operate/backup.md",
         )
     } else if are_overdue.iter().all(|overdue| *overdue) {
         (
             Warning,
+            "the nodes have stopped writing snapshots",
             "scheduled snapshots are overdue; see 'KesSnapshotTooOld' in repair/alerts.md",
         )
     } else if job == Some(BackupJobStatus::default()) {
         (
             Note,
+            "there is no backup: the snapshots exist only on the nodes",
             "the snapshots would be lost with the members; see 'Set up the backup' in \
              operate/backup.md",
         )
     } else if job.is_some_and(|job| job.unconfirmed_age.is_some()) {
         (
             Note,
+            "the backup job does not report whether its copy is complete",
             "upgrade 'kes' on the backup machine, so that its job reports its copy",
         )
     } else if backup.without_verified_backup > 0 {
         (
             Note,
+            "the newest keys are in no snapshot yet",
             "wait for the next scheduled snapshot, or run 'kes cluster snapshot save FILE' and \
              check its exit code",
         )
     } else {
-        (Note, KEEP_COPIES)
+        (Note, "the latest snapshot has all keys", KEEP_COPIES)
     };
 
     let has_copy = backup.is_in_bucket || job.is_some_and(|job| !job.is_overdue);
     let needs_no_action = has_copy && action == KEEP_COPIES;
 
     let job = job.map(|job| format!("; {job}")).unwrap_or_default();
-    let message = format!("{backup}; {age}{job}{}", download.unwrap_or_default());
-    Some(Finding::new(severity, "snapshot_age", message, action).routine_if(needs_no_action))
+    let finding = Finding {
+        facts: format!("{backup}; {age}{job}{}", download.unwrap_or_default()),
+        ..Finding::new(severity, "snapshot_age", message, action)
+    };
+    Some(finding.routine_if(needs_no_action))
 }
 
 /// Returns whether a member's latest snapshot is older than two intervals plus [`GRACE_SECONDS`].

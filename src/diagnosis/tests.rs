@@ -486,7 +486,7 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
     // One silent member explains one unreachable address.
     let explained = warnings(&["b:1"]);
     assert_eq!(codes(&explained), [(Warning, "member_unreachable")]);
-    assert!(explained[0].message.contains("b:1 (refused)"));
+    assert!(explained[0].facts.contains("b:1 (refused)"));
 
     // With two addresses, it is unknown which one belongs to the silent member, so both get their
     // own finding.

@@ -48,6 +48,9 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
             .into_iter()
             .map(|(name, value)| (name.to_owned(), redact_keys(&value).into_owned()))
             .collect(),
+        tls_proxies: (config.tls.proxy_identities.iter())
+            .map(|proxy| redact_keys(proxy.as_str()).into_owned())
+            .collect(),
         listing: config.listing.clone(),
         resources: super::resources::from_config(config),
         ..ConfigSummary::default()

@@ -162,6 +162,11 @@ impl Application {
         self.preset == Some(Preset::Admin.name())
     }
 
+    pub(crate) fn is_object_store(&self) -> bool {
+        let has_preset = self.preset == Some(Preset::ObjectStore.name());
+        (has_preset || self.default_key.is_some()) && !self.lacks_client
+    }
+
     /// Returns whether an operator should look at the application.
     pub fn needs_attention(&self) -> bool {
         self.denials > 0 || self.failures > 0 || !self.missing_keys.is_empty()

@@ -1,10 +1,11 @@
-//! Findings that need the list of keys, which the diagnosis doesn't read.
+//! Findings that only the overview reports. Most need the list of keys, which the diagnosis doesn't
+//! read.
 
 use std::collections::BTreeSet;
 
 use keswick_base::text::lists::first_names;
 use keswick_diagnosis::Severity::{Note, Warning};
-use keswick_diagnosis::{Finding, Severity};
+use keswick_diagnosis::{Finding, Observations, Severity};
 
 use crate::applications::{Application, default_keys_of};
 use crate::keys::{Keys, matching};
@@ -15,6 +16,32 @@ const NAMES_MAX: usize = 3;
 /// Returns whether `finding` only says that a check is incomplete.
 pub(crate) fn is_gap(finding: &Finding) -> bool {
     finding.code == "check_incomplete"
+}
+
+/// Reports the servers that write no audit log, or whose log has lost records.
+pub(crate) fn about_audit_logs(observations: &Observations<'_>) -> Vec<Finding> {
+    let mut off = Finding::new(
+        Note,
+        "audit_off",
+        "writes no audit log, so nothing records who uses a key",
+        "set `audit.file.path`; see operate/audit.md",
+    );
+    let mut incomplete = Finding::new(
+        Note,
+        "audit_gap",
+        "its audit log may lack some requests of the last 24 hours",
+        "'kes audit search' names the period; see 'Troubleshooting' in operate/audit.md",
+    );
+
+    for (name, report) in &observations.nodes {
+        match &report.audit {
+            None if report.time.is_some() => off.nodes.insert((*name).to_owned()),
+            Some(log) if log.has_recent_gap => incomplete.nodes.insert((*name).to_owned()),
+            _ => continue,
+        };
+    }
+    let findings = [off, incomplete].into_iter();
+    findings.filter(|one| !one.nodes.is_empty()).collect()
 }
 
 pub(crate) fn about_keys(keys: &Keys, applications: &[Application]) -> Vec<Finding> {
@@ -38,16 +65,25 @@ pub(crate) fn about_keys(keys: &Keys, applications: &[Application]) -> Vec<Findi
             |store| unusable_default_key(store, keys).into_iter().collect(),
             Warning,
             "default_key_unusable",
-            "object stores whose default key, or a version of it, is disabled, removed or missing",
+            "or a version of it is disabled, removed or missing, so the object store may not start",
             "enable or restore it before the store restarts; do not create it again; see \
              deploy/minio.md",
+        ),
+        of_applications(
+            applications,
+            |store| unused_default_key(store, keys).into_iter().collect(),
+            Warning,
+            "default_key_unused",
+            "has never been used, so the object store may be writing plain text",
+            "check the store with 'kes overview --store ALIAS'. If it does not exist, revoke its \
+             access",
         ),
         of_applications(
             applications,
             |application| among(&disabled, application),
             Note,
             "key_disabled",
-            "applications with a disabled key",
+            "is disabled",
             "run 'kes key enable NAME' if its data is still needed",
         ),
         of_applications(
@@ -55,7 +91,7 @@ pub(crate) fn about_keys(keys: &Keys, applications: &[Application]) -> Vec<Findi
             |application| among(&keys.removed, application),
             Note,
             "key_removed",
-            "applications with a removed key",
+            "was removed",
             "run 'kes key restore NAME' if its data is still needed; 'kes key ls --deleted' shows \
              the time left",
         ),
@@ -70,7 +106,7 @@ pub(crate) fn about_keys(keys: &Keys, applications: &[Application]) -> Vec<Findi
             },
             Note,
             "key_missing",
-            "applications whose key does not exist",
+            "does not exist",
             "create the key only if it never existed; otherwise see repair/recovery.md",
         ),
         overdue_rotations(keys),
@@ -93,7 +129,14 @@ fn unusable_default_key(store: &Application, keys: &Keys) -> Option<String> {
     is_unusable.then(|| name.to_owned())
 }
 
-/// Returns one finding about all applications that have `affected_keys`, or `None` if none has.
+/// Returns the default key of `store` if it has no use, although MinIO uses it at each start.
+fn unused_default_key(store: &Application, keys: &Keys) -> Option<String> {
+    let key = keys.get(store.default_key.as_deref()?)?;
+    (key.is_never_used && store.is_object_store()).then(|| key.name.to_string())
+}
+
+/// Returns one finding about all applications that have `affected_keys`, or `None` if none has. The
+/// `statement` completes a sentence about one key.
 fn of_applications(
     applications: &[Application],
     affected_keys: impl Fn(&Application) -> Vec<String>,
@@ -112,7 +155,14 @@ fn of_applications(
         }
     }
 
-    let message = format!("{statement}: {}", first_names(&names, NAMES_MAX));
+    let message = match (&Vec::from_iter(&keys)[..], &names[..]) {
+        ([key], [name]) => format!("the key {key} of the application {name} {statement}"),
+        (_, [name]) => format!("a key of the application {name} {statement}"),
+        _ => format!(
+            "a key of each of the applications {} {statement}",
+            first_names(&names, NAMES_MAX)
+        ),
+    };
     (!keys.is_empty()).then(|| Finding {
         keys,
         ..Finding::new(severity, code, message, action)
@@ -121,7 +171,7 @@ fn of_applications(
 
 fn overdue_rotations(keys: &Keys) -> Option<Finding> {
     let overdue = keys.names_with(|key| key.rotation_overdue);
-    let message = "a scheduled rotation is overdue";
+    let message = "the scheduled rotation of a key is overdue";
     (!overdue.is_empty()).then(|| Finding {
         keys: overdue.into_iter().collect(),
         ..Finding::new(

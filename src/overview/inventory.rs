@@ -14,13 +14,16 @@ use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, des
 use keswick_deployment::rights::Rights;
 use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::{Observations, SurveyFailure};
+use keswick_wire::audit_search::ADMIN_POLICY;
 use keswick_wire::diagnosis::{NodeReport, Survey};
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyDescription;
 use keswick_wire::routes;
 
 use crate::applications::{Application, default_keys_of};
+use crate::checklist::Part;
 use crate::keys::{Key, Keys};
+use crate::summary::REPEAT_AS_ADMIN;
 use crate::time::Time;
 
 /// Number of keys that [`Scope::Limited`] describes. Each costs a request and an audit record.
@@ -35,6 +38,25 @@ pub enum Scope {
     All,
 }
 
+/// Something that the overview could not find out.
+pub struct Gap {
+    pub(crate) part: Part,
+    /// What was not seen, and why.
+    pub sentence: String,
+    /// The step that shows it.
+    pub(crate) to_see: &'static str,
+}
+
+impl Gap {
+    pub(crate) fn new(part: Part, sentence: String) -> Self {
+        Self {
+            part,
+            sentence,
+            to_see: REPEAT_AS_ADMIN,
+        }
+    }
+}
+
 /// The keys and applications of a server, as far as the user may see them.
 pub struct Inventory {
     /// The policies that were read, so that the diagnosis need not read them again. `None` if they
@@ -43,7 +65,7 @@ pub struct Inventory {
     pub(crate) time: Time,
     pub(crate) applications: Option<Vec<Application>>,
     pub(crate) keys: Option<Keys>,
-    pub(crate) not_seen: Vec<String>,
+    pub(crate) gaps: Vec<Gap>,
 }
 
 impl Inventory {
@@ -60,14 +82,14 @@ impl Inventory {
             time: Time(Timestamp::now().seconds),
             applications: None,
             keys: None,
-            not_seen: Vec::new(),
+            gaps: Vec::new(),
         };
 
         let reader = match Reader::new(client, responses, inventory.time).await {
             Ok(reader) => reader,
             Err(gap) => {
                 let message = gap.message("the keys and applications");
-                inventory.not_seen.push(message);
+                inventory.gaps.push(Gap::new(Part::Keys, message));
                 return inventory;
             }
         };
@@ -77,7 +99,7 @@ impl Inventory {
             application.count_problems(observations);
         }
         inventory.mark_default_keys(&reader);
-        inventory.not_seen = reader.not_seen.into_inner();
+        inventory.gaps = reader.gaps.into_inner();
         inventory
     }
 
@@ -92,7 +114,7 @@ impl Inventory {
         let applications;
         if scope == Scope::Limited && location != KeyLocation::Local {
             if !names.is_empty() {
-                reader.note(
+                reader.note_limit(
                     "no key is described, because the keystore may have a quota; '--all' \
                      describes them"
                         .to_owned(),
@@ -100,7 +122,7 @@ impl Inventory {
             }
             applications = reader.applications().await;
         } else if scope == Scope::Limited && names.len() > DESCRIBED_KEYS_MAX {
-            reader.note(format!(
+            reader.note_limit(format!(
                 "only {DESCRIBED_KEYS_MAX} of {} keys are described; '--all' describes all",
                 keys.total
             ));
@@ -142,7 +164,7 @@ struct Reader<'a> {
     report: &'a NodeReport,
     rights: Rights,
     now: Time,
-    not_seen: RefCell<Vec<String>>,
+    gaps: RefCell<Vec<Gap>>,
 }
 
 impl<'a> Reader<'a> {
@@ -172,7 +194,7 @@ impl<'a> Reader<'a> {
             server,
             report,
             now,
-            not_seen: RefCell::default(),
+            gaps: RefCell::default(),
         })
     }
 
@@ -181,13 +203,23 @@ impl<'a> Reader<'a> {
         self.report.cluster.is_some() && self.report.keystore.is_none()
     }
 
-    fn note(&self, sentence: String) {
-        self.not_seen.borrow_mut().push(sentence);
+    fn note(&self, part: Part, sentence: String) {
+        self.gaps.borrow_mut().push(Gap::new(part, sentence));
+    }
+
+    /// Notes keys that only [`Scope::All`] describes.
+    fn note_limit(&self, sentence: String) {
+        self.gaps.borrow_mut().push(Gap {
+            to_see: "add '--all'",
+            ..Gap::new(Part::Keys, sentence)
+        });
     }
 
     /// Returns the `result` of a check, or `None` after noting why `subject` was not seen.
-    fn or_note<T>(&self, result: Result<T, Unchecked>, subject: &str) -> Option<T> {
-        result.map_err(|gap| self.note(gap.message(subject))).ok()
+    fn or_note<T>(&self, result: Result<T, Unchecked>, part: Part, subject: &str) -> Option<T> {
+        result
+            .map_err(|gap| self.note(part, gap.message(subject)))
+            .ok()
     }
 
     /// Awaits the `listing` of all names, unless the user lacks the right for its `route`.
@@ -204,11 +236,11 @@ impl<'a> Reader<'a> {
     async fn list_keys(&self) -> Option<Keys> {
         let current = self.list(routes::KEY_LIST, self.server.list_keys("*"));
         let (names, removed) = tokio::join!(current, self.removed_keys());
-        let mut names = self.or_note(names, "the keys")?;
+        let mut names = self.or_note(names, Part::Keys, "the keys")?;
         names.sort_unstable();
 
         let removed = self
-            .or_note(removed, "the removed keys")
+            .or_note(removed, Part::Keys, "the removed keys")
             .unwrap_or_default();
         let reserved = names
             .iter()
@@ -251,7 +283,7 @@ impl<'a> Reader<'a> {
                 .filter(|name| !keys.reserved.contains(name))
         };
 
-        self.or_note(ordinary().try_for_each(check_right), "all keys");
+        self.or_note(ordinary().try_for_each(check_right), Part::Keys, "all keys");
         ordinary()
             .filter(|name| check_right(name).is_ok())
             .cloned()
@@ -278,7 +310,11 @@ impl<'a> Reader<'a> {
         let result = describe_each(&self.server, names, KEYSTORE_RATE, receive).await;
 
         let key_error = first_error.map(Unchecked::Unavailable);
-        self.or_note(result.and(key_error.map_or(Ok(()), Err)), "all keys");
+        self.or_note(
+            result.and(key_error.map_or(Ok(()), Err)),
+            Part::Keys,
+            "all keys",
+        );
         keys
     }
 
@@ -286,21 +322,37 @@ impl<'a> Reader<'a> {
     async fn applications(&self) -> Option<(Policies, Vec<Application>)> {
         // The empty prefix selects all policies, login roles and named admins.
         let list = self.list(routes::POLICY_LIST, self.server.roles_and_admins(""));
-        let mut list = self.or_note(list.await, "the applications")?;
+        let mut list = self.or_note(list.await, Part::Applications, "the applications")?;
 
         let (policies, assignments) = tokio::join!(
             Policies::named(&self.server, std::mem::take(&mut list.names)),
             assignments(&self.server, &self.rights),
         );
-        let policies = self.or_note(policies.map_err(Unchecked::from), "the applications")?;
+        let policies = self.or_note(
+            policies.map_err(Unchecked::from),
+            Part::Applications,
+            "the applications",
+        )?;
         if let Some(gap) = &policies.gap {
-            self.note(gap.message("all applications"));
+            self.note(Part::Applications, gap.message("all applications"));
         }
-        let assignments = self.or_note(assignments, "the applications' identities and denials");
+        let assignments = self.or_note(
+            assignments,
+            Part::Applications,
+            "the applications' identities and denials",
+        );
         let knows_identities = assignments.is_some();
 
         let mut applications =
             Application::all(&policies.found, assignments.unwrap_or_default(), list);
+        if self
+            .report
+            .settings
+            .get("admin.identity")
+            .is_some_and(|admin| admin == "disabled")
+        {
+            applications.retain(|application| application.name != ADMIN_POLICY);
+        }
         for application in &mut applications {
             let is_unassigned =
                 application.identities.is_empty() && application.login_roles.is_empty();

@@ -84,6 +84,9 @@ pub struct Key {
     pub(crate) default_key: bool,
     /// Start of the hour of the last recorded use, or `None` if there is none.
     pub(crate) last_use: Option<Time>,
+    /// Whether the key is known to have had no use, for at least a day since its creation.
+    #[serde(skip)]
+    pub(crate) is_never_used: bool,
     /// Whether the key is a default key that lacks a protection which the keystore offers.
     #[serde(skip)]
     pub(crate) lacks_protection: bool,
@@ -131,7 +134,16 @@ impl Key {
             .zip(key.rotate_every_hours)
             .is_some_and(|(time, hours)| now.seconds_since(time) > u64::from(hours) * HOUR + DAY);
 
+        // The recording starts with the first full hour after the creation.
+        let recorded_since = key.uses_recorded_since.as_deref().and_then(Time::parse);
+        let is_recorded_from_start = recorded_since
+            .zip(created_at)
+            .is_some_and(|(start, creation)| start.seconds_since(creation) <= 2 * HOUR);
+        let is_never_used =
+            key.last_use.is_none() && is_recorded_from_start && key.uses_recorded_hours >= Some(24);
+
         Self {
+            is_never_used,
             version: current.map_or(1, |current| current.version),
             created_at,
             rotated_at,

@@ -174,10 +174,11 @@ impl Right {
 impl Status {
     fn class(self) -> &'static str {
         match self {
+            Self::NotApplicable => "not-applicable",
             Self::Good => "good",
-            Self::Unknown => "unknown",
-            Self::Attention => "attention",
-            Self::Bad => "bad",
+            Self::NotSeen => "unknown",
+            Self::Note => "attention",
+            Self::Problem => "bad",
         }
     }
 }
@@ -198,6 +199,9 @@ fn sorted_applications(applications: &[Application]) -> impl Iterator<Item = &Ap
 
 /// Returns the number of rows that `application` has in the matrix.
 fn row_count(application: &Application) -> usize {
+    if application.is_admin() {
+        return 2;
+    }
     (application.keys.len() + application.kv.len()).max(1)
 }
 

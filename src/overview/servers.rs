@@ -1,7 +1,7 @@
 //! The members of the cluster, as the surveys of the diagnosis show them.
 
 use keswick_diagnosis::{Backup, Observations};
-use keswick_wire::diagnosis::NodeReport;
+use keswick_wire::diagnosis::{AuditFacts, NodeReport};
 use serde::Serialize;
 
 use crate::time::Time;
@@ -19,6 +19,15 @@ pub(crate) struct Member {
     pub(crate) lag: Option<u64>,
     pub(crate) release: Option<String>,
     pub(crate) certificate_expires: Option<Time>,
+    /// State of the audit log, or `None` if none is known.
+    #[serde(skip)]
+    pub(crate) audit: Option<AuditFacts>,
+    /// Whether the server has sent more than its readiness.
+    #[serde(skip)]
+    pub(crate) is_fully_reported: bool,
+    /// Whether the server is known not to be a node of a cluster.
+    #[serde(skip)]
+    pub(crate) is_single_server: bool,
 }
 
 impl Member {
@@ -53,6 +62,9 @@ impl Member {
             lag,
             release: Some(report.version.clone()).filter(|release| !release.is_empty()),
             certificate_expires: report.certificate_expires.map(Time),
+            audit: report.audit.clone(),
+            is_fully_reported: report.time.is_some(),
+            is_single_server: report.time.is_some() && report.name.is_empty(),
         }
     }
 

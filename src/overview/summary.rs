@@ -1,14 +1,23 @@
-//! The sentences that both the terminal and the page show.
+//! Judges each [`Part`] by its own facts, and words the sentences that both the terminal and the
+//! page show.
 
 use keswick_base::text::lists::names_of_total;
 use keswick_diagnosis::{Backup, Finding, Severity};
+use serde::Serialize;
 
 use crate::Overview;
 use crate::applications::Application;
+use crate::checklist::Part;
 use crate::findings::is_gap;
 use crate::keys::{Key, Keys};
 use crate::servers::Member;
-use crate::time::Period;
+use crate::time::{Period, Time};
+
+/// Step that shows what only running servers report.
+pub(crate) const REPEAT_WHEN_RUNNING: &str = "repeat this command when all servers respond";
+
+/// Step that shows what the user has no right to see.
+pub(crate) const REPEAT_AS_ADMIN: &str = "repeat this command as an admin";
 
 /// Number of keys that a [`Problem`] names.
 const KEY_NAMES_MAX: usize = 3;
@@ -16,20 +25,24 @@ const KEY_NAMES_MAX: usize = 3;
 /// Age in seconds from which the copy of a backup job needs attention. The job runs every minute.
 const COPY_AGE_MAX: u64 = 180;
 
-/// How a part of the overview is rated.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// How a part of the overview is rated, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Status {
-    /// Nothing needs attention.
+    /// The servers don't have this part.
+    NotApplicable,
+    /// The part was seen, and nothing needs attention.
     Good,
     /// The part was not seen, or not completely.
-    Unknown,
+    NotSeen,
     /// An operator should have a look.
-    Attention,
-    /// An operator must act.
-    Bad,
+    Note,
+    /// An operator must act, and the command fails.
+    Problem,
 }
 
 /// One part of the overview at a glance.
+#[derive(Serialize)]
 pub struct Summary {
     /// Rating of the part.
     pub status: Status,
@@ -37,6 +50,8 @@ pub struct Summary {
     pub headline: String,
     /// Further facts, or an empty text.
     pub details: String,
+    /// The step that shows the rest, if the part was not seen completely.
+    pub to_see: Option<&'static str>,
 }
 
 /// A finding that needs attention, in one sentence.
@@ -50,32 +65,40 @@ pub struct Problem<'a> {
 }
 
 impl Summary {
-    fn new(status: Status, headline: impl Into<String>, details: impl Into<String>) -> Self {
+    pub(crate) fn new(
+        status: Status,
+        headline: impl Into<String>,
+        details: impl Into<String>,
+    ) -> Self {
         Self {
             status,
             headline: headline.into(),
             details: details.into(),
+            to_see: None,
         }
     }
 
-    fn unknown(reason: &str) -> Self {
-        Self::new(Status::Unknown, "not seen", reason)
+    fn not_seen(to_see: &'static str) -> Self {
+        Self::new(Status::NotSeen, "not seen", to_see).partly_seen(Some(to_see))
+    }
+
+    fn not_applicable(reason: &str) -> Self {
+        Self::new(Status::NotApplicable, "does not apply", reason)
+    }
+
+    /// Notes that the step `to_see` would show more, if there is such a step.
+    fn partly_seen(mut self, to_see: Option<&'static str>) -> Self {
+        if to_see.is_some() {
+            self.status = self.status.max(Status::NotSeen);
+        }
+        Self { to_see, ..self }
     }
 }
 
 impl Overview {
     /// Returns the findings that need attention, most urgent first.
     pub fn problems(&self) -> Vec<Problem<'_>> {
-        // The summary of an existing backup has the facts of this note.
-        let has_backup = self.backup.as_ref().and_then(Backup::age).is_some();
-        let is_summarized = |finding: &Finding| {
-            has_backup && finding.code == "snapshot_age" && finding.severity == Severity::Note
-        };
-
-        self.diagnosis
-            .findings
-            .iter()
-            .filter(|finding| !finding.is_routine && !is_gap(finding) && !is_summarized(finding))
+        self.notable_findings()
             .map(|finding| Problem {
                 severity: finding.severity,
                 text: self.sentence(finding),
@@ -84,17 +107,31 @@ impl Overview {
             .collect()
     }
 
+    pub(crate) fn notable_findings(&self) -> impl Iterator<Item = &Finding> {
+        // The summary of an existing backup has the facts of this note.
+        let has_backup = self.backup.as_ref().and_then(Backup::age).is_some();
+        let is_summarized = move |finding: &Finding| {
+            has_backup && finding.code == "snapshot_age" && finding.severity == Severity::Note
+        };
+
+        let findings = self.diagnosis.findings.iter();
+        findings.filter(move |one| !one.is_routine && !is_gap(one) && !is_summarized(one))
+    }
+
     fn sentence(&self, finding: &Finding) -> String {
         // The client of a finding is more telling than the nodes that it has called.
-        let subject = match &finding.client {
-            Some(client) => self.application_of(client).unwrap_or(client).to_owned(),
-            None => finding.nodes.iter().cloned().collect::<Vec<_>>().join(", "),
+        let subject = match (&finding.client, &finding.store, &finding.bucket) {
+            (Some(client), ..) => self.application_of(client).unwrap_or(client).to_owned(),
+            (_, Some(store), Some(bucket)) if !store.contains('/') => format!("{store}/{bucket}"),
+            (_, Some(store), _) => store.clone(),
+            _ => finding.nodes.iter().cloned().collect::<Vec<_>>().join(", "),
         };
         let separator = if subject.is_empty() { "" } else { ": " };
 
         let names = finding.keys.iter().map(String::as_str).take(KEY_NAMES_MAX);
         let names = names_of_total(&names.collect::<Vec<_>>(), finding.keys.len());
         let keys = match finding.keys.len() {
+            _ if finding.message.contains(&format!(" {names} ")) => String::new(),
             0 => String::new(),
             1 => format!("; key: {names}"),
             _ => format!("; keys: {names}"),
@@ -107,63 +144,34 @@ impl Overview {
         Some(&applications.find(|one| one.has_client(identity))?.name)
     }
 
-    /// Returns the verdict of the diagnosis. It is only good if nothing else needs attention, and
-    /// everything was seen.
-    pub fn verdict(&self) -> Summary {
-        let problems = self.problems();
-        let count = |severity| {
-            let of_severity = problems.iter().filter(|one| one.severity == severity);
-            of_severity.count()
+    pub(crate) fn summary_of(&self, part: Part) -> Summary {
+        // Each node has its own audit log and certificate.
+        let is_any_silent = !self.members.iter().all(|member| member.is_fully_reported);
+        let of_silent_members = is_any_silent.then_some(REPEAT_WHEN_RUNNING);
+        let has_ready_member = self.members.iter().any(Member::is_ready);
+        let without_list = || {
+            Summary::not_seen(if has_ready_member {
+                REPEAT_AS_ADMIN
+            } else {
+                REPEAT_WHEN_RUNNING
+            })
         };
-        let counts = join_counts([
-            (count(Severity::Critical), "critical", "critical"),
-            (count(Severity::Warning), "warning", "warnings"),
-            (count(Severity::Note), "note", "notes"),
-        ]);
-        let parts = self.summaries();
-        let marked = parts
-            .iter()
-            .filter(|(_, part)| matches!(part.status, Status::Attention | Status::Bad))
-            .map(|(name, _)| name.to_lowercase())
-            .collect::<Vec<_>>();
 
-        if !self.diagnosis.ok {
-            Summary::new(Status::Bad, "Problems found", counts)
-        } else if !problems.is_empty() {
-            Summary::new(Status::Attention, "Needs attention", counts)
-        } else if !marked.is_empty() {
-            Summary::new(Status::Attention, "Needs attention", marked.join(", "))
-        } else if !self.not_seen.is_empty() {
-            let details = "but not everything was seen";
-            Summary::new(Status::Unknown, "No problems found", details)
-        } else {
-            Summary::new(Status::Good, "No problems found", "")
-        }
-    }
-
-    /// Returns the name and the summary of each part.
-    pub fn summaries(&self) -> [(&'static str, Summary); 4] {
-        let keys = self.keys.as_ref();
         let applications = self.applications.as_deref();
-        [
-            ("Members", self.members_summary()),
-            ("Backup", self.backup_summary()),
-            (
-                "Keys",
-                keys.map_or_else(|| Summary::unknown(""), keys_summary),
-            ),
-            (
-                "Applications",
-                applications.map_or_else(|| Summary::unknown(""), applications_summary),
-            ),
-        ]
+        match part {
+            Part::ObjectStores => self.stores_summary().unwrap_or_else(without_list),
+            _ if self.members.is_empty() => without_list(),
+            Part::Members => self.members_summary(),
+            Part::Backup => self.backup_summary(),
+            Part::RecoveryKey => self.recovery_key_summary(),
+            Part::AuditLog => self.audit_summary().partly_seen(of_silent_members),
+            Part::Certificates => self.certificates_summary().partly_seen(of_silent_members),
+            Part::Keys => self.keys.as_ref().map_or_else(without_list, keys_summary),
+            Part::Applications => applications.map_or_else(without_list, applications_summary),
+        }
     }
 
     fn members_summary(&self) -> Summary {
-        if self.members.is_empty() {
-            return Summary::unknown("");
-        }
-
         let ready = self.members.iter().filter(|one| one.is_ready()).count();
         let names = self.members.iter().map(|member| {
             let name = &member.name;
@@ -174,9 +182,7 @@ impl Overview {
             }
         });
         let status = if ready < self.members.len() {
-            Status::Bad
-        } else if self.has_finding("member_lags") {
-            Status::Attention
+            Status::Problem
         } else {
             Status::Good
         };
@@ -186,27 +192,147 @@ impl Overview {
 
     fn backup_summary(&self) -> Summary {
         let Some(backup) = &self.backup else {
-            return Summary::unknown("only the members of a cluster report it");
+            return self.without_cluster("back up the keystore with its own tools");
         };
 
-        let is_failing = self.diagnosis.findings.iter().any(|finding| {
-            finding.severity != Severity::Note
-                && ["backup_", "snapshot_"]
-                    .iter()
-                    .any(|prefix| finding.code.starts_with(prefix))
-        });
+        let mut findings = self.notable_findings();
+        let is_failing =
+            findings.any(|one| one.severity != Severity::Note && Part::of(one) == Part::Backup);
         let (status, headline) = match backup.age().map(Period::rounded) {
-            Some(age) if is_failing => (Status::Bad, format!("failing, {age} old")),
-            Some(age) if is_late(backup) => (Status::Attention, format!("late, {age} old")),
+            Some(age) if is_failing => (Status::Problem, format!("failing, {age} old")),
+            Some(age) if is_late(backup) => (Status::Note, format!("late, {age} old")),
             Some(age) => (Status::Good, format!("{age} old")),
-            None if is_failing => (Status::Bad, "none confirmed".to_owned()),
-            None => (Status::Attention, "none confirmed".to_owned()),
+            None if is_failing => (Status::Problem, "none confirmed".to_owned()),
+            None => (Status::Note, "none confirmed".to_owned()),
         };
         // A member that doesn't respond may have a snapshot with the missing keys.
         if backup.keys_without_snapshot > 0 && !self.members.iter().all(Member::responds) {
             return Summary::new(status, headline, "not all members report their snapshots");
         }
         Summary::new(status, headline, backup_details(backup))
+    }
+
+    /// Returns the summary of a part that only a cluster has, if no member has reported.
+    fn without_cluster(&self, advice: &str) -> Summary {
+        if self.members.iter().all(|server| server.is_single_server) {
+            Summary::not_applicable(advice)
+        } else {
+            Summary::not_seen(REPEAT_WHEN_RUNNING)
+        }
+    }
+
+    fn recovery_key_summary(&self) -> Summary {
+        let Some(backup) = &self.backup else {
+            return self.without_cluster("only a cluster has one");
+        };
+
+        let mut findings = self.diagnosis.findings.iter();
+        let finding = findings.find(|one| Part::of(one) == Part::RecoveryKey);
+        let has_only_bucket =
+            backup.is_in_bucket && backup.job.is_none_or(|job| job.confirmed_age.is_none());
+        match finding.map(|finding| (finding.code, finding.is_routine)) {
+            Some(("recovery_key_unconfirmed", _)) => {
+                Summary::new(Status::Problem, "unconfirmed", "")
+            }
+            Some(("directory_not_saved", _)) => Summary::new(Status::Problem, "outdated", ""),
+            Some(("recovery_key_missing", false)) => Summary::new(Status::Note, "none", ""),
+            Some(("recovery_key_missing", true)) => {
+                Summary::not_applicable("keep your own copy of the root key")
+            }
+            None if has_only_bucket => {
+                Summary::not_applicable("keep your own copy of the root key")
+            }
+            None => Summary::not_seen("load the admin.env of this cluster's kes-cluster"),
+            // Only the job checks the files in its folder.
+            Some(_) if backup.age().is_none() || is_late(backup) => {
+                Summary::not_seen("repair the backup job")
+            }
+            Some(_) => Summary::new(Status::Good, "confirmed", "the backup has kes-cluster"),
+        }
+    }
+
+    fn audit_summary(&self) -> Summary {
+        let logs = self.members.iter().filter_map(|one| one.audit.as_ref());
+        if logs.clone().next().is_none() {
+            return if self.has_finding("audit_off") {
+                Summary::new(Status::Note, "off", "")
+            } else {
+                Summary::not_seen(REPEAT_WHEN_RUNNING)
+            };
+        }
+
+        // Report what holds for all nodes: the weakest mode, and the shortest reach.
+        let mode = logs.clone().filter_map(|log| log.mode.as_deref()).min();
+        let reach = logs.filter_map(|log| Time::parse(log.oldest_record.as_ref()?));
+        let reach = reach.map(|time| time.0).max().map(Time);
+        let details = reach.map(|time| format!("reaches back to {}", time.date()));
+        Summary::new(
+            Status::Good,
+            mode.unwrap_or("on"),
+            details.unwrap_or_default(),
+        )
+    }
+
+    fn certificates_summary(&self) -> Summary {
+        let ends = self
+            .members
+            .iter()
+            .filter_map(|one| one.certificate_expires);
+        let Some(first_end) = ends.map(|time| time.0).min().map(Time) else {
+            return Summary::not_seen(REPEAT_WHEN_RUNNING);
+        };
+
+        let date = first_end.date();
+        if first_end.0 < self.time.0 {
+            Summary::new(Status::Problem, "expired", format!("on {date}"))
+        } else {
+            Summary::new(Status::Good, "valid", format!("until {date}"))
+        }
+    }
+
+    /// Returns `None` if it is unknown whether the servers have object stores.
+    fn stores_summary(&self) -> Option<Summary> {
+        const TO_SEE: &str = "add '--store ALIAS' for each";
+
+        // An application is matched to a store by its default key. Only MinIO reports that key.
+        let is_checked = |application: &&Application| {
+            let key = &application.default_key;
+            key.is_some() && self.stores.iter().any(|store| store.default_key == *key)
+        };
+        let applications = self.applications.iter().flatten();
+        let granted = applications.filter(|one| one.is_object_store());
+        let unmatched = granted.clone().filter(|one| !is_checked(one)).count();
+        let is_unmatched = |key: &Option<String>| {
+            key.is_none() || granted.clone().all(|one| one.default_key != *key)
+        };
+        let spare = self
+            .stores
+            .iter()
+            .filter(|one| is_unmatched(&one.default_key));
+        let unchecked = unmatched.saturating_sub(spare.count());
+
+        if self.stores.is_empty() {
+            return self.applications.as_ref().map(|_| match unchecked {
+                0 => Summary::not_applicable("no application has the preset object-store"),
+                _ => Summary::not_seen(TO_SEE),
+            });
+        }
+
+        let passed = self.stores.iter().filter(|store| store.ok).count();
+        let status = if passed < self.stores.len() {
+            Status::Problem
+        } else {
+            Status::Good
+        };
+        let details = match unchecked {
+            0 if self.has_finding("plain_objects") && status == Status::Good => {
+                "a sample was read; older objects are plain text".to_owned()
+            }
+            0 => "a sample was read".to_owned(),
+            count => format!("{count} more not seen"),
+        };
+        let headline = format!("{passed} of {} passed", self.stores.len());
+        Some(Summary::new(status, headline, details).partly_seen((unchecked > 0).then_some(TO_SEE)))
     }
 
     fn has_finding(&self, code: &str) -> bool {
@@ -260,12 +386,12 @@ fn keys_summary(keys: &Keys) -> Summary {
         ),
         (keys.reserved.len(), "reserved", "reserved"),
         (undescribed, "not described", "not described"),
-        (keys.removed.len(), "removed besides", "removed besides"),
+        (keys.removed.len(), "more is removed", "more are removed"),
     ]);
-    let status = match (attention, undescribed) {
-        (0, 0) => Status::Good,
-        (0, _) => Status::Unknown,
-        _ => Status::Attention,
+    let status = if attention > 0 {
+        Status::Note
+    } else {
+        Status::Good
     };
     Summary::new(status, keys.total.to_string(), details)
 }
@@ -279,10 +405,10 @@ fn applications_summary(applications: &[Application]) -> Summary {
 
     let details = join_counts([
         (attention, "needs attention", "need attention"),
-        (admins, "admin besides", "admins besides"),
+        (admins, "admin is not counted", "admins are not counted"),
     ]);
     let status = if attention > 0 {
-        Status::Attention
+        Status::Note
     } else {
         Status::Good
     };
@@ -290,7 +416,7 @@ fn applications_summary(applications: &[Application]) -> Summary {
 }
 
 /// Joins the counts that are not zero, each with its text in the singular or the plural.
-fn join_counts<const N: usize>(counts: [(usize, &str, &str); N]) -> String {
+pub(crate) fn join_counts<const N: usize>(counts: [(usize, &str, &str); N]) -> String {
     counts
         .into_iter()
         .filter_map(|(count, singular, plural)| match count {

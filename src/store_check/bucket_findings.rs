@@ -61,11 +61,21 @@ fn missing_rule_failure(report: &StoreReport, bucket: &str) -> Outcome {
     let mut action = rule_advice(report, bucket);
     match report.rule_additions.get(bucket) {
         None | Some(RuleAddition::Done) => {}
-        Some(RuleAddition::MayBeReplicated) => {
-            message += ". None was added, because the bucket may be replicated";
+        Some(RuleAddition::Replicated) => {
+            message += ". None was added, because the bucket is replicated";
             action = "give each other site a key server with a key of the same name, or its \
                       uploads fail. Then repeat the command with '--yes'"
                 .to_owned();
+        }
+        Some(RuleAddition::ReplicationUnknown(gap)) => {
+            message += &format!(
+                ". None was added, because its replication is unknown: {}",
+                gap.cause
+            );
+            action = format!(
+                "{}. If it is not replicated, add '--yes'",
+                advice(gap.obstacle)
+            );
         }
         Some(RuleAddition::KeysNotPassed) if report.settings.kms == Ok(KmsStatus::OtherStore) => {
             message += ". None was added, because only MinIO names its default key";
@@ -188,8 +198,8 @@ fn check_read_objects(report: &StoreReport, bucket: &BucketScan) -> Outcome {
     states.chain(unreplicated).collect()
 }
 
-/// Reports the plain objects of `bucket`. Those from before the default key show no fault, and may
-/// have to stay as they are.
+/// Reports the plain objects of `bucket`. Those from before the first use of the default key show
+/// no fault, and may have to stay as they are.
 fn check_plain_objects(
     bucket: &BucketScan,
     describe_share: impl Fn(&ObjectGroup) -> String,
@@ -208,7 +218,10 @@ fn check_plain_objects(
         with_examples(new_plain, Outcome::failed(finding))
     });
     let note = (old_plain.count > 0).then(|| {
-        let message = format!("{}, from before the default key", message(old_plain));
+        let message = format!(
+            "{}, from before MinIO had the default key",
+            message(old_plain)
+        );
         with_examples(
             old_plain,
             Outcome::passed().with_note("plain_objects", message, action),
@@ -314,7 +327,7 @@ mod tests {
     fn only_a_plain_object_from_before_the_default_key_passes() {
         let key = Timestamp::parse_rfc3339("2026-06-01T00:00:00Z");
         let (old, new) = ("2026-05-31T23:59:59.999Z", "2026-06-01T00:00:00.000Z");
-        let critical_objects = |uploads: &[&str], key_created_at| {
+        let critical_objects = |uploads: &[&str], first_use| {
             let mut bucket = BucketScan {
                 has_ended: true,
                 ..BucketScan::default()
@@ -326,7 +339,7 @@ mod tests {
                     modified: time.to_owned(),
                     reading: ObjectState::Plain.into(),
                 };
-                bucket.add_problem(&problem, key_created_at);
+                bucket.add_problem(&problem, first_use);
             }
             let mut report = StoreReport::of_healthy_minio();
             report.buckets.push(bucket);

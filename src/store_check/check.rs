@@ -10,6 +10,7 @@ use keswick_http_client::Roots;
 
 use crate::counts::{BucketScan, ObjectGroup};
 use crate::error::{CheckError, store_flag_error};
+use crate::first_use::DefaultKey;
 use crate::former_keys::FormerKeys;
 use crate::inspection::{InspectedStore, KmsStatus, ObjectState, Obstacle, SkippedCheck};
 use crate::journal::{Journal, ScanHeader};
@@ -114,14 +115,17 @@ impl<'a> StoreCheck<'a> {
             FormerKeys::default()
         };
 
-        let key_created_at = settings
-            .default_key()
-            .and_then(|name| cluster_keys.get(name)?.first_created_at());
+        let default_key = DefaultKey::of(&settings, &cluster_keys);
+        let mut first_use = default_key.as_ref().map(DefaultKey::first_use);
+        if let Some(key) = default_key.filter(|_| options.add_rules) {
+            let recording = Box::pin(key.record_start(&store, &settings, client));
+            first_use = recording.await.or(first_use);
+        }
         let scanner = Scanner::new(
             &store,
             &settings,
             &scope.prefix,
-            key_created_at,
+            first_use,
             options,
             problem_file,
         );
@@ -296,7 +300,7 @@ async fn read_objects(
 /// status of a failed replication for good, although there is nothing to repair.
 async fn drop_obsolete_replication_failures(store: &InspectedStore, buckets: &mut [BucketScan]) {
     for bucket in buckets {
-        if bucket.unreplicated.count > 0 && store.lacks_replication(&bucket.name).await {
+        if bucket.unreplicated.count > 0 && store.is_replicated(&bucket.name).await == Ok(false) {
             bucket.unreplicated = ObjectGroup::default();
         }
     }

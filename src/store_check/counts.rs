@@ -101,12 +101,12 @@ impl BucketScan {
     }
 
     /// Counts an object with a problem, and keeps its name if its group needs another example.
-    /// `key_created_at` is the creation time of the store's default key, if it is known.
-    pub(crate) fn add_problem(&mut self, problem: &Problem, key_created_at: Option<Timestamp>) {
+    /// `first_use` is the time from which the store should have encrypted, if it is known.
+    pub(crate) fn add_problem(&mut self, problem: &Problem, first_use: Option<Timestamp>) {
         self.group(&problem.reading.state).add(problem);
         if problem.reading.state == ObjectState::Plain {
-            match (Timestamp::parse_rfc3339(&problem.modified), key_created_at) {
-                (Some(upload), Some(creation)) if upload < creation => self.old_plain.add(problem),
+            match (Timestamp::parse_rfc3339(&problem.modified), first_use) {
+                (Some(upload), Some(start)) if upload < start => self.old_plain.add(problem),
                 _ => self.new_plain.add(problem),
             }
         }

@@ -161,7 +161,7 @@ fn check_log(report: &StoreReport) -> Outcome {
         (_, Some(logs)) => check_start(report, logs).and(check_logs_are_complete(logs)),
         (Ok(KmsStatus::Configured(_)), None) => Outcome::not_applicable().with_note(
             "store_log_skipped",
-            "skipped MinIO's log, which shows a start without users or settings".to_owned(),
+            "did not read MinIO's log, so a faulty start would go unnoticed".to_owned(),
             "leave out '--skip-log' once after each restart of MinIO",
         ),
         (Ok(KmsStatus::OtherStore | KmsStatus::NotConfigured), None) => Outcome::not_applicable(),

@@ -22,6 +22,7 @@ mod checklist;
 mod counts;
 mod error;
 mod findings;
+mod first_use;
 mod former_keys;
 mod inspection;
 mod journal;

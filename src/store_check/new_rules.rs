@@ -27,16 +27,17 @@ pub(crate) async fn add(store: &InspectedStore, report: &mut StoreReport, option
         .collect();
 
     for bucket in buckets {
-        let addition = match key {
-            None => RuleAddition::KeysNotPassed,
+        let is_replicated = match key {
+            Some(_) if !options.adds_rules_to_replicated => store.is_replicated(&bucket).await,
+            _ => Ok(false),
+        };
+        let addition = match (key, is_replicated) {
+            (None, _) => RuleAddition::KeysNotPassed,
             // The replication would stop if its target lacks a key of the same name. Site
             // replication copies the rule, and a site without a key server then refuses uploads.
-            Some(_)
-                if !options.adds_rules_to_replicated && !store.lacks_replication(&bucket).await =>
-            {
-                RuleAddition::MayBeReplicated
-            }
-            Some(key) => {
+            (_, Ok(true)) => RuleAddition::Replicated,
+            (_, Err(gap)) => RuleAddition::ReplicationUnknown(gap),
+            (Some(key), Ok(false)) => {
                 let kind = options.rule.unwrap_or_else(|| report.fitting_rule(&bucket));
                 match set_if_missing(store, &bucket, (kind == RuleKind::Kms).then_some(key)).await {
                     Ok(rule) => {

@@ -36,3 +36,21 @@ pub struct Options<'a> {
     /// Receives the messages that can't wait for the result.
     pub notify: fn(Notice),
 }
+
+impl Options<'_> {
+    /// Returns the options of a check that reads a sample, and changes nothing.
+    pub fn sample(notify: fn(Notice)) -> Self {
+        Self {
+            all_objects: false,
+            parallel: 16,
+            out: None,
+            resume: None,
+            read_tiers: false,
+            skip_log: false,
+            add_rules: false,
+            adds_rules_to_replicated: false,
+            rule: None,
+            notify,
+        }
+    }
+}

@@ -32,8 +32,10 @@ pub(crate) enum RuleAddition {
     Done,
     /// The default key is unknown, or a check of the keys has not passed.
     KeysNotPassed,
-    /// The store has not confirmed that the bucket is not replicated.
-    MayBeReplicated,
+    /// The bucket is replicated.
+    Replicated,
+    /// The store has not said whether the bucket is replicated.
+    ReplicationUnknown(SkippedCheck),
     Failed(SkippedCheck),
 }
 

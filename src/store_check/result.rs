@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use keswick_base::os::files::FileError;
-use keswick_diagnosis::Diagnosis;
+use keswick_diagnosis::{CheckedStore, Diagnosis, Finding};
 use serde::Serialize;
 
 use crate::checklist::Checklist;
@@ -11,6 +11,7 @@ use crate::counts::{BucketScan, StateFields};
 use crate::inspection::ObjectState;
 use crate::journal::Journal;
 use crate::report::{Coverage, StoreReport};
+use crate::settings::StoreSettings;
 
 /// The result of a check.
 pub struct CheckResult {
@@ -25,6 +26,40 @@ impl CheckResult {
     /// Returns the findings and the verdict.
     pub fn diagnosis(&self) -> &Diagnosis {
         self.checklist.diagnosis()
+    }
+
+    /// Returns the result for an overview, in which the store has this `name`. The notes that every
+    /// working store has become routine.
+    pub fn for_overview(&self, name: &str) -> CheckedStore {
+        const USUAL_NOTES: [&str; 4] = [
+            "store_kms",
+            "store_coverage",
+            "store_not_minio",
+            "plain_objects",
+        ];
+
+        let settings = self.report.as_ref().map(|report| &report.settings);
+        let server = settings.and_then(StoreSettings::key_server);
+        let has_static_key = server.is_some_and(|server| server.is_static);
+        let findings = self.diagnosis().findings.iter().map(|finding| {
+            let finding = Finding {
+                store: Some(name.to_owned()),
+                ..finding.clone()
+            };
+            let names_static_key = has_static_key && finding.code == "store_kms";
+            if USUAL_NOTES.contains(&finding.code) && !names_static_key {
+                finding.routine()
+            } else {
+                finding
+            }
+        });
+
+        CheckedStore {
+            name: name.to_owned(),
+            ok: self.diagnosis().ok,
+            default_key: server.map(|server| server.default_key.clone()),
+            findings: findings.collect(),
+        }
     }
 
     /// Returns the result in the form of the JSON output.

@@ -142,8 +142,8 @@ pub(crate) struct Scanner<'a> {
     parallel: usize,
     /// Whether to read the content of objects that the store has moved to a remote tier.
     reads_tiers: bool,
-    /// Creation time of the store's default key, if it is known.
-    key_created_at: Option<Timestamp>,
+    /// Time from which the store should have encrypted, if it is known.
+    first_use: Option<Timestamp>,
     outages: Outages<'a>,
     /// Delays the start of each bucket, because each can have a key of its own.
     throttle: KeystoreThrottle,
@@ -167,7 +167,7 @@ impl<'a> Scanner<'a> {
         store: &'a InspectedStore,
         settings: &StoreSettings,
         prefix: &'a str,
-        key_created_at: Option<Timestamp>,
+        first_use: Option<Timestamp>,
         options: &Options<'_>,
         problem_file: Option<ProblemFile>,
     ) -> Self {
@@ -180,7 +180,7 @@ impl<'a> Scanner<'a> {
             prefix,
             parallel: options.parallel,
             reads_tiers: options.read_tiers,
-            key_created_at,
+            first_use,
             outages: Outages::new(store, settings, options),
             throttle: settings.throttle,
             seen_keys: RefCell::default(),
@@ -547,7 +547,7 @@ impl<'a> Scanner<'a> {
 
     fn record_problem(&self, bucket: &mut BucketScan, problem: &Problem) -> Result<(), FileError> {
         self.progress.set(self.progress.get() + 1);
-        bucket.add_problem(problem, self.key_created_at);
+        bucket.add_problem(problem, self.first_use);
         match &self.problem_file {
             Some(file) => file.borrow_mut().write(&bucket.name, problem),
             None => Ok(()),

@@ -154,6 +154,8 @@ pub struct NodeReport {
     /// addresses of the host; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lookup_problems: Vec<String>,
+    /// Identities in `tls.proxy`, each of which can act as any client.
+    pub tls_proxies: Vec<String>,
     /// Failed checks of the central servers of an edge server; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub endpoint_problems: Vec<String>,
@@ -231,6 +233,11 @@ pub struct AuditFacts {
     pub path_conflict: Option<String>,
     /// Time of the oldest record that is kept, in the format of RFC 3339, if it is known.
     pub oldest_record: Option<String>,
+    /// Value of `audit.mode`, or `None` if the server runs a release that doesn't report it.
+    pub mode: Option<String>,
+    /// Whether the server has lost a record in the last 24 hours, or has found at a start in that
+    /// time that its previous run may have lost one.
+    pub has_recent_gap: bool,
 }
 
 /// Earlier runs of a cluster node.
@@ -347,6 +354,8 @@ pub struct MemberFacts {
     /// Unix time of the last download of a snapshot from this node since it started, if any. The
     /// client may have failed to store the file.
     pub snapshot_downloaded: Option<i64>,
+    /// Unix time of the creation of the newest key that is a day old, and that a client has used.
+    pub newest_used_key: Option<i64>,
     /// State of the backup jobs. `None` if the node runs a release that doesn't know it.
     pub backup_job: Option<crate::backup_job::BackupJobStatus>,
     /// Number of `keys` whose versions are all in the node's latest scheduled snapshot. `None` if

@@ -6,6 +6,7 @@ mod habits;
 mod http_proxy;
 mod input_and_output;
 mod machine_limits;
+mod morning_check;
 mod overview;
 mod quickstart;
 mod safe_defaults;

@@ -46,7 +46,7 @@ fn problems_of_keys_and_applications_show_before_any_client_fails() {
 
     until_complete(&cluster);
     let healthy = [
-        "No problems found Members 1 of 1 ready",
+        "Not seen: object stores add '--store ALIAS' for each Members 1 of 1 ready",
         "invoices 2 ",
         " ago 90d ",
         "minio-default 1 - - protected",
@@ -63,28 +63,37 @@ fn problems_of_keys_and_applications_show_before_any_client_fails() {
         (
             "kes key disable minio-default",
             1,
-            ["Problems found", "missing: minio; key: minio-default"],
+            ["Problems found", "the key minio-default of"],
         ),
         (
             "kes key rm --yes minio-default",
             1,
-            ["Problems found", "missing: minio; key: minio-default"],
+            ["Problems found", "the key minio-default of"],
         ),
         (
             "kes key restore minio-default; kes key enable minio-default; kes key disable invoices
             kes key edit --deletion-allowed false minio-default",
             0,
-            ["Needs attention", "a disabled key: billing; key: invoices"],
+            [
+                "Needs attention",
+                "invoices of the application billing is disabled",
+            ],
         ),
         (
             "kes key rm --yes invoices; kes key create invoices",
             0,
-            ["Needs attention", "a removed key: billing; key: invoices"],
+            [
+                "Needs attention",
+                "invoices of the application billing was removed",
+            ],
         ),
         (
             "kes access grant shop --keys orders",
             0,
-            ["does not exist: shop; key: orders", "orders key missing"],
+            [
+                "orders of the application shop does not exist",
+                "orders key missing",
+            ],
         ),
         (
             "(. billing-access/env; for _ in 1 2 3; do ! kes key dek minio-default; done)",
@@ -110,7 +119,7 @@ fn an_api_that_is_not_loaded_and_an_unusable_key_of_the_aws_clients_show() {
     let (cluster, server) = NewCluster::running();
     cluster.succeeds(GRANT);
     let not_loaded = screen(&cluster, ":", 1);
-    assert_shows(&not_loaded, &["`aws_kms` on, but the cluster uses off"]);
+    assert_shows(&not_loaded, &["the AWS KMS API on, but it is still off"]);
     cluster.succeeds("{ kes diagnose || :; } | grep \"run 'kes reload'\"");
 
     // The server checks the key for the overview, which must not count as a use of the key.
@@ -164,7 +173,12 @@ fn a_dead_member_hides_no_key_and_a_dead_cluster_is_not_seen() {
     servers[2].kill();
     assert_shows(
         &screen(&cluster, "true", 1),
-        &["critical", "Keys not seen Applications not seen"],
+        &[
+            "critical",
+            "Members not seen",
+            "Keys not seen",
+            "Applications not seen",
+        ],
     );
 }
 
@@ -178,7 +192,9 @@ fn an_overview_uses_no_key_and_is_never_denied() {
 
     for user in ["true", ". audit-access/env"] {
         let overview = data(&cluster, user);
-        assert_eq!(overview["not_seen"], json!([]));
+        // The auditor has no kes-cluster, which alone knows about the recovery key.
+        let unseen = overview["not_seen"].as_array().expect("a list");
+        assert_eq!(unseen.len(), usize::from(user != "true"), "{unseen:?}");
         assert_eq!(overview["keys"]["reserved"], json!(["aws-kms-clients"]));
         assert_eq!(overview["keys"]["described"][0]["last_use"], Value::Null);
     }
@@ -213,12 +229,12 @@ fn only_all_describes_more_than_2000_keys_and_default_keys_come_first() {
         kes key disable store-default";
     assert_shows(
         &screen(&cluster, setup, 1),
-        &["only 2000 of 2001 keys", "store-default 1 - - disabled"],
+        &["only 2000 of 2001 keys", "the key store-default of"],
     );
 
     let all = cluster.output("kes overview --all --json");
     let all: Value = serde_json::from_str(&all).expect("JSON");
-    assert_eq!(all["not_seen"], json!([]));
+    assert!(!all["not_seen"].to_string().contains("keys"));
     assert_eq!(all["keys"]["described"][2000]["name"], "store-default");
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_server::{
@@ -72,6 +73,8 @@ pub(crate) struct Receiver {
     metrics: Arc<Mutex<Vec<ExportMetricsServiceRequest>>>,
     /// Delay before each response.
     pause: Duration,
+    /// Whether the next request over HTTP gets the status 503.
+    pub(crate) is_busy_once: Arc<AtomicBool>,
     pub(crate) port: u16,
 }
 
@@ -183,7 +186,9 @@ impl Receiver {
             };
 
             pace(self.pause).await;
+            let mut status = "200 OK";
             match head.lines().next() {
+                _ if self.is_busy_once.swap(false, Ordering::Relaxed) => status = "503 Busy",
                 Some("post /v1/traces http/1.1") => {
                     self.record_traces(ExportTraceServiceRequest::decode(body).expect("a message"));
                 }
@@ -196,8 +201,8 @@ impl Receiver {
             }
 
             received.drain(..end + 4 + length);
-            let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-            if stream.write_all(answer).await.is_err() {
+            let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+            if stream.write_all(answer.as_bytes()).await.is_err() {
                 // The exporter has closed the connection.
                 return;
             }

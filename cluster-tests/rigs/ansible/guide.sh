@@ -56,7 +56,8 @@ production() {
     shows '^note .*plain text in'
     prints minio-default mc encrypt info store/invoices
     follows $production '4. Check the result' 3
-    shows '^Members +3 of 3 ready'
+    shows '^No problems found'
+    shows '^Object stores +1 of 1 passed'
     follows operate/backup.md 'The recovery key'
     shows '^  Keys +1$'
 

@@ -36,8 +36,8 @@ merged() { # TEXT...
 }
 # Prints the guide's settings as JSON, after a jq filter.
 guide_settings() { merged "$(guide_values)" | jq "$1"; } # FILTER
-# Writes the guide's kms.yaml for one machine, with more settings. Snapshots go to volumes instead of a bucket, and there is no
-# audit log. The file has the cluster ID once `id` is set.
+# Writes the guide's kms.yaml for one machine, with more settings. Snapshots go to volumes instead of a bucket.
+# The file has the cluster ID once `id` is set.
 configure() {
     local id_setting=''
     [ -z "$id" ] || id_setting="config: {cluster: {id: '$id'}}"

@@ -34,12 +34,11 @@ connect_as_in_guide() {
     forward_port
 }
 
-# Runs a block with `kes diagnose --store`, which must print what the guide says. Only the old object may cause a finding.
+# Runs a block with `kes diagnose --store`, which must print what the guide says.
 diagnose_as_in_guide() { # TITLE NUMBER
-    follow_guide "$@" >diagnosis || true
-    cat diagnosis
+    follow_guide "$@" | tee diagnosis
     grep -qF "$(commands "$guide" '7. Check the result' text)" diagnosis
-    if grep -E '^critical|^warning' diagnosis | grep -v "$(grep -oP 'reported with `\K[^…]+' "$guide")"; then return 1; fi
+    grep -q '^No problems found' diagnosis
 }
 
 scenario_guide() {
@@ -75,6 +74,7 @@ scenario_guide() {
     until_serving minio
     diagnose_as_in_guide '7. Check the result' 1
     prints minio-default mc encrypt info store/bucket
+    retry 120 prints '^No problems found' kes overview --store store
     mc encrypt clear store/no-rule >/dev/null
     upload minio/bucket
     check_stores minio

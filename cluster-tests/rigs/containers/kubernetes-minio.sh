@@ -237,7 +237,7 @@ scenario_minio() {
     prepare_release
     local store keystore audit failures next='image: {tag: next}'
     keystore=$(keystore_settings)
-    audit=$(guide_settings '{config: {audit: .config.audit}}')
+    audit='config: {audit: {file: {path: /var/log/kes/audit.jsonl}}}'
     prepare_stores "${stores[@]}"
 
     step "a tenant keeps its keystore"

@@ -39,11 +39,10 @@ check_store() { # NAME
     [ "$(mc cat "${objects[@]/#/store/}")" = "$(printf 'secret %s\n' "${objects[@]}")" ]
     [ "$(plain_text)" = "$old_plain_text" ]
 }
-# Runs a block with `kes diagnose --store`. The old objects and the bucket without a rule may cause findings.
+# Runs a block with `kes diagnose --store`.
 diagnose() { # TITLE NUMBER
-    follow "$@" >/dev/null || true
+    follow "$@"
     grep -qF "$(commands "$manual" 'Add Keswick' text)" ~/output || { cat ~/output && return 1; }
-    if grep -E '^critical|^warning' ~/output | grep -v 'plain text'; then return 1; fi
 }
 restore() { # NAME
     follow Restore 2
@@ -130,7 +129,7 @@ life_cycle() {
     [ -z "$(docker port "$(compose ps -q keswick)")" ]
     retry 180 sh -c 'docker compose run --rm kes cluster snapshot show "$(ls kes-snapshots/*.snapshot | tail -n 1)" | grep minio-default'
     follow 'Back up'
-    retry 180 mentions 'No problems found' kes diagnose
+    retry 60 prints '^No problems found' kes overview --store store
 
     step "restarts in either order"
     for order in 'keswick minio' 'minio keswick'; do

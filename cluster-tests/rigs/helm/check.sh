@@ -102,6 +102,10 @@ prints 'size: "150000000"' render config --set storage.size=1.5G
 rejects 'more than half' render config --set config.audit.file.keep.size=5GiB
 prints 'size: 5GiB' render config --set 'config.audit.file.keep.size=5GiB,volumeMounts[0].mountPath=/var/log/kes'
 
+step "the audit log is on unless it is switched off"
+prints 'mode: best-effort' "$HELM" template test keswick --kube-version 1.37
+! "$HELM" template test keswick --kube-version 1.37 --set audit.enabled=false | grep -q 'audit\.jsonl' || fail "the audit log stays on"
+
 step "keswick.yaml is what the chart says"
 cp -R . "$work/copy"
 HELM=$HELM "$work/copy/render.sh"

@@ -142,7 +142,8 @@ def add_rules(_: Site) -> None:
     # This user may read the rules, but neither see the replication nor set a rule.
     Path("reader.json").write_text(commands("Rights", page=PAGE, language="json"))
     shell("mc admin policy create store check reader.json")
-    assert all("may be replicated" in finding["message"] for finding in Report("checker --add-rules").expect("bucket_without_rule").problems)
+    for finding in Report("checker --add-rules").expect("bucket_without_rule").problems:
+        assert "replication is unknown" in finding["message"] and "'Rights'" in finding["action"], finding
     assert "'Rights'" in Report("checker/new --add-rules --yes").finding("bucket_without_rule")["action"]
     assert "takes no prefix" in attempt("kes diagnose --store store/new/a --add-rules").stderr
 
@@ -200,6 +201,26 @@ def plain_text(site: Site) -> None:
     assert found["name"] == "2500/hidden"
 
     shell(f"mc rm --version-id {found['version']} store/old/2500/hidden")
+    restart(site.store)
+
+
+def first_start(site: Site) -> None:
+    """An upload between the creation of the default key and MinIO's start with it is no fault. A later plain one is."""
+    next_key = "export MINIO_KMS_KES_KEY_NAME=minio-next"
+    shell("kes key create minio-next; kes key edit --deletion-allowed false minio-next; mc mb store/switch")
+    for name, codes in (("early", ()), ("late", ("plain_objects",))):
+        restart(site.store, "unset ${!MINIO_KMS_@}")
+        shell("mc encrypt clear store/switch")
+        client.put(f"switch/{name}")
+        # MinIO reports its uptime in whole seconds.
+        wait_for("a later second", lambda start=time.time(): time.time() > start + 2)
+
+        restart(site.store, next_key)
+        Report("store/switch --add-rules").expect(*codes)
+        overview = json.loads(attempt("kes overview --json --store store/switch").stdout)
+        assert ("problem" in [line["status"] for line in overview["lines"] if line["part"] == "object_stores"]) == bool(codes), overview
+
+    shell("mc rb --force store/switch")
     restart(site.store)
 
 
@@ -413,4 +434,4 @@ def default_key(site: Site) -> None:
 if __name__ == "__main__":
     with running_site(__doc__) as running:
         run_steps(running, set_up, rights, add_rules, status_right, plain_text, static_key, names, unusable_keys, changes_during_a_scan)
-        run_steps(running, delete_markers, remote_tier, lost_version, users, default_key)
+        run_steps(running, delete_markers, remote_tier, lost_version, users, first_start, default_key)

@@ -52,9 +52,13 @@ login:
   # A Secret of yours with `token.key`, which signs tokens. Without a name, the chart creates one.
   secret: ""
 
+audit:
+  # Writes a best-effort audit log to the data volume, and keeps a tenth of `storage.size`. `config.audit` replaces these settings.
+  enabled: true
+
 # More of config.yml, such as `log`: see src/docs/reference/configuration.md
 # Set `cluster.id` after the first start. Give rights to keys with `kes access grant`, not in `policy`.
-# `audit.file.path: /var/log/kes/audit.jsonl` writes the audit log to the data volume, and keeps a tenth of `storage.size`.
+# An `audit.file.path` in /var/log/kes is on the data volume.
 config: {}
 # More environment variables of the servers, for `${NAME}` in `config`.
 env: []

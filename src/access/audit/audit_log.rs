@@ -63,6 +63,8 @@ pub(super) struct AuditLogState {
     pub(super) last_error: Published<String>,
     /// When another process has changed, replaced or deleted the audit log.
     foreign_changes: RecentEvents,
+    /// When the writer has found that records are missing.
+    gaps: RecentEvents,
     /// Whether every successful response is held back until its audit record is written. This is
     /// the case if the settings require a sync before each response, and while no disk space is
     /// preallocated, because the write could then fail for lack of space.
@@ -92,6 +94,7 @@ impl AuditLogState {
             is_writable: AtomicBool::new(true),
             last_error: Published::new(String::new()),
             foreign_changes: RecentEvents::default(),
+            gaps: RecentEvents::default(),
             responses_wait: AtomicBool::new(true),
             disk_timer: DiskOperationTimer::new(),
             lost: AtomicU64::new(0),
@@ -115,6 +118,11 @@ impl AuditLogState {
         self.metrics.count_foreign_change();
     }
 
+    /// Records that the log lacks records, or may lack some of the previous run.
+    pub(super) fn record_gap(&self) {
+        self.gaps.record(());
+    }
+
     fn facts(&self) -> AuditFacts {
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -125,12 +133,20 @@ impl AuditLogState {
             Some(self.last_error.load().to_string())
         };
 
+        let mode = match self.mode {
+            Mode::Required => "required",
+            Mode::BestEffort => "best-effort",
+        };
+
         AuditFacts {
             error,
             // Finding the oldest record needs blocking file reads, so the caller fills it in.
             oldest_record: None,
             path_conflict: self.location.get().and_then(LogLocation::conflict),
             foreign_changes: self.foreign_changes.within(DAY).len(),
+            mode: Some(mode.to_owned()),
+            has_recent_gap: self.lost.load(Ordering::Relaxed) > 0
+                || !self.gaps.within(DAY).is_empty(),
         }
     }
 

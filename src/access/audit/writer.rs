@@ -80,6 +80,10 @@ fn open(
         log.check_previous_run(previous_end);
     }
 
+    if log.is_recovered_line_pending() {
+        shared.record_gap();
+    }
+
     // Write an empty batch. This puts the file's header, and any `recovered` line that reports
     // damage from an earlier run, before the first record.
     let opened = log.write(|_, _| {}).and_then(|()| log.sync());
@@ -342,6 +346,9 @@ impl Writer {
         let unrecorded = self.unrecorded_to_report();
         let batch = &self.batch;
         let since = self.lost_since;
+        if unrecorded.lost > 0 {
+            self.shared.record_gap();
+        }
         let began = Instant::now();
         self.log.write(|chain, out| {
             append_lost_line(chain, out, unrecorded, since);

@@ -2,12 +2,16 @@
 
 use std::path::Path;
 
+use keswick_backup_folder::folder::cluster_id_in;
+use keswick_backup_folder::index::Index;
 use keswick_base::clock::Timestamp;
+use keswick_base::os::atomic_file::parent_of;
 use keswick_base::text::printable::escape_path;
 use keswick_base::text::units::uptime;
 use keswick_cluster::scheduled_snapshot_time;
 use keswick_deployment::recovery::RecoveryKey;
 use keswick_deployment::restore::check::Check;
+use keswick_deployment::unchecked::Notice;
 use keswick_state_machine::State;
 use serde_json::json;
 
@@ -43,11 +47,25 @@ fn report(args: &BackupArgs, snapshot: &Path, state: &State) -> Result<(), Failu
     let age = scheduled_snapshot_time(&name)
         .and_then(|time| u64::try_from(Timestamp::now().seconds - time).ok());
 
+    let index = cluster_id_in(snapshot).map(|id| Index::read(parent_of(snapshot), &id, drop));
+    let confirmed_hour = index.transpose()?.and_then(|index| index.confirmed_hour);
+    let confirmed = match confirmed_hour.map(|hour| (Timestamp::now().seconds - hour) / 3600) {
+        None => "unknown".to_owned(),
+        Some(..=1) => "within the last two hours".to_owned(),
+        Some(hours) => {
+            let age = uptime(hours.unsigned_abs() * 3600);
+            let warning = format!("this folder lacks any changes of the last {age}; check its job");
+            print_notice(Notice::Warning(warning));
+            format!("{age} ago")
+        }
+    };
+
     let output = Output::detect();
     if args.json {
         let report = json!({
             "file": snapshot.to_string_lossy(),
             "age_seconds": age,
+            "confirmed_hour": confirmed_hour.map(|hour| Timestamp::from_seconds(hour).to_rfc3339()),
             "keys": counts.keys,
             "policies": counts.policies,
             "identities": counts.identities,
@@ -57,7 +75,8 @@ fn report(args: &BackupArgs, snapshot: &Path, state: &State) -> Result<(), Failu
     }
 
     output.print(&format!(
-        "Opened '{}'\n  Age        {}\n  Keys       {}\n  Policies   {}\n  Identities {}\n",
+        "Opened '{}'\n  Age        {}\n  Confirmed  {confirmed}\n  Keys       {}\n  \
+         Policies   {}\n  Identities {}\n",
         escape_path(snapshot),
         age.map_or_else(|| "unknown".to_owned(), uptime),
         counts.keys,

@@ -136,7 +136,8 @@ pub(super) fn status_rows(status: &ClusterStatus) -> Vec<(&'static str, String)>
     for member in &status.members {
         rows.extend(member.other_copies.iter().map(|path| {
             let path = escape_for_display(path);
-            ("Not erased", format!("{}: {path}", member.name))
+            let advice = "keep it, unless you must erase a deleted key";
+            ("Not erased", format!("{}: {path}; {advice}", member.name))
         }));
     }
     rows

@@ -59,7 +59,7 @@ MINIO_KES_SERVER and MINIO_KES_API_KEY take precedence. Packages install the man
 /usr/share/doc/keswick; begin with guide/why.md.
 
 Examples:
-    $ kes init --audit
+    $ kes init
     $ kes server --config kes-cluster/node1/config.yml >server.log 2>&1 &
     $ . kes-cluster/admin.env && kes cluster status --wait && kes key create my-key";
 

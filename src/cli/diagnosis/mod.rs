@@ -3,6 +3,7 @@
 //! `keswick_diagnosis` turns the [`Surveys`] into findings. This module adds the checks that need
 //! local files or further requests.
 
+mod store;
 mod text;
 
 use std::path::Path;
@@ -19,9 +20,12 @@ use keswick_deployment::grant::outdated_sidecars;
 use keswick_deployment::recovery::save;
 use keswick_deployment::survey::survey_failure;
 use keswick_deployment::unchecked::Unchecked;
-use keswick_diagnosis::{Diagnosis, Finding, Observations, Severity, SurveyFailure, diagnose};
+use keswick_diagnosis::{
+    Backup, Diagnosis, Finding, Observations, Severity, SurveyFailure, diagnose,
+};
 use keswick_wire::diagnosis::{CertificateFacts, Survey};
 
+pub(crate) use self::store::check_store;
 pub(crate) use self::text::{diagnosis_text, severity_label};
 use crate::connect::{self, Connection};
 use crate::failure::Failure;
@@ -95,7 +99,8 @@ impl Surveys {
         if let Some(init_directory) = init_directory
             && observations.has_ready_member()
         {
-            findings.extend(compare_with_cluster(init_directory, client).await);
+            let has_bucket = Backup::of(&observations).is_some_and(|backup| backup.is_in_bucket);
+            findings.extend(compare_with_cluster(init_directory, client, has_bucket).await);
         }
         Diagnosis::new(findings)
     }
@@ -125,7 +130,11 @@ fn trusted_certificate_facts(now: i64) -> Option<CertificateFacts> {
 }
 
 /// Returns how the directory of `kes init`, and the sidecars beside it, differ from the cluster.
-async fn compare_with_cluster(init_directory: &Path, client: &Client) -> Vec<Finding> {
+async fn compare_with_cluster(
+    init_directory: &Path,
+    client: &Client,
+    has_bucket: bool,
+) -> Vec<Finding> {
     match Comparison::with_client(init_directory, client).await {
         // The directory belongs to another cluster.
         Ok(None) => Vec::new(),
@@ -138,17 +147,14 @@ async fn compare_with_cluster(init_directory: &Path, client: &Client) -> Vec<Fin
             {
                 findings.extend(outdated_sidecars::findings(init_directory));
             }
-            findings.extend(save::finding(init_directory).unwrap_or_else(|error| {
-                let message =
-                    format!("the directory cannot be saved for the recovery key: {error}");
-                let action = "correct that, and deploy";
-                Some(Finding::new(
-                    Severity::Warning,
-                    "directory_not_saved",
-                    message,
-                    action,
-                ))
-            }));
+            findings.push(
+                save::finding(init_directory, has_bucket).unwrap_or_else(|error| {
+                    let message =
+                        format!("the directory cannot be saved for the recovery key: {error}");
+                    let action = "correct that, and deploy";
+                    Finding::new(Severity::Warning, "directory_not_saved", message, action)
+                }),
+            );
             findings
         }
         Err(reason) => {

@@ -54,6 +54,7 @@ fn finding_text(output: &Output, finding: &Finding) -> String {
         None => ("Object", quote(&object.name)),
     });
     let rows = [
+        ("Facts ", finding.facts.clone()),
         ("Client", finding.client.clone().unwrap_or_default()),
         ("Keys  ", list(&finding.keys)),
     ];

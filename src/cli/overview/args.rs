@@ -6,15 +6,19 @@ use clap::Args;
 
 use crate::args::flags::{ColorFlag, ConnectionFlags, DirectoryFlag};
 
-/// Show on one screen whether all is well: members, backup, keys and applications
+/// Show on one screen whether all is well: members, backup, stores, keys and more
 #[derive(Args)]
 #[command(
     after_help = "Exits with 1 if a finding is critical or a warning, like 'kes diagnose'. To see \
                   everything, it\n\
                   needs an admin or the preset 'auditor'.\n\n\
-                  Examples:\n    $ kes overview\n    $ kes overview --all --html overview.html"
+                  Examples:\n    $ kes overview\n    $ kes overview --store myminio\n    \
+                  $ kes overview --all --html overview.html"
 )]
 pub(crate) struct OverviewArgs {
+    /// Also check this object store: an alias of mc, or a URL; may be repeated
+    #[arg(long, value_name = "STORE")]
+    pub(crate) store: Vec<String>,
     /// Describe all keys, even more than 2,000, or those of an external keystore
     #[arg(long)]
     pub(crate) all: bool,

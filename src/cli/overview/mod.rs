@@ -6,14 +6,16 @@ mod screen;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use futures_util::future::join_all;
 use keswick_base::os::files;
 use keswick_base::os::output_file::{self, IfExists, OutputFile, PRIVATE};
 use keswick_base::text::printable::escape_json_for_display;
-use keswick_overview::{Inventory, Overview, Scope, page};
+use keswick_overview::{Checklist, Inventory, Overview, Scope, page};
+use serde::Serialize;
 
 use self::args::OverviewArgs;
 use crate::args::positional::Arguments;
-use crate::diagnosis::{Surveys, verdict};
+use crate::diagnosis::{Surveys, check_store, verdict};
 use crate::failure::Failure;
 use crate::terminal::output::Output;
 use crate::{connect, loaded_directory};
@@ -38,7 +40,9 @@ pub(crate) async fn run(args: &OverviewArgs) -> Result<(), Failure> {
     let diagnosis = surveys
         .diagnose(client, init_directory.as_deref(), inventory.policies.take())
         .await;
-    let overview = Overview::new(diagnosis, &observations, inventory);
+    // Check the stores last, so that the servers don't report the requests of these checks.
+    let stores = join_all(args.store.iter().map(|name| check_store(name, client))).await;
+    let overview = Overview::new(diagnosis, &observations, inventory, stores);
 
     if let Some(file) = page_file {
         let path = file.path().to_owned();
@@ -72,8 +76,23 @@ fn write_page(overview: &Overview, file: OutputFile) -> io::Result<()> {
 
 /// Prints the JSON in pieces, because the whole text can be larger than the `overview` itself.
 fn print_json(overview: &Overview, output: Output) -> io::Result<()> {
+    #[derive(Serialize)]
+    struct Report<'a> {
+        #[serde(flatten)]
+        checklist: Checklist,
+        #[serde(flatten)]
+        overview: &'a Overview,
+    }
+
+    let checklist = overview.checklist();
     let mut buffered = BufWriter::new(JsonOutput(output));
-    serde_json::to_writer(&mut buffered, overview)?;
+    serde_json::to_writer(
+        &mut buffered,
+        &Report {
+            checklist,
+            overview,
+        },
+    )?;
     buffered.write_all(b"\n")?;
     buffered.flush()
 }

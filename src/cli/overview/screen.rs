@@ -2,7 +2,7 @@
 
 use keswick_base::text::lists::first_names;
 use keswick_base::text::printable::escape_for_display;
-use keswick_overview::{Application, Key, Overview, Problem, Status, Summary};
+use keswick_overview::{Application, Checklist, Key, Overview, Problem, Status, Summary};
 
 use crate::diagnosis::severity_label;
 use crate::terminal::output::{Output, Style};
@@ -63,8 +63,7 @@ pub(super) fn text(overview: &Overview, output: Output) -> String {
 struct Screen<'a> {
     overview: &'a Overview,
     output: Output,
-    verdict: Summary,
-    summaries: [(&'static str, Summary); 4],
+    checklist: Checklist,
     problems: Vec<Problem<'a>>,
     keys: Vec<&'a Key>,
     applications: Vec<&'a Application>,
@@ -78,8 +77,7 @@ impl<'a> Screen<'a> {
                 width: output.width.or(Some(PIPE_COLUMNS)),
                 ..output
             },
-            verdict: overview.verdict(),
-            summaries: overview.summaries(),
+            checklist: overview.checklist(),
             problems: overview.problems(),
             keys: overview
                 .keys
@@ -122,7 +120,7 @@ impl<'a> Screen<'a> {
         const INDENT: &str = "          ";
         let line = |start: &str, text: &str| self.output.wrap(start, &escape_for_display(text));
 
-        let mut text = self.summary_line("", &self.verdict, /* width */ 0);
+        let mut text = self.summary_line("", &self.checklist.verdict, /* width */ 0);
         for problem in self.problems.iter().take(layout.problems) {
             let label = severity_label(&self.output, problem.severity);
             text += &line(&format!("{label}  "), &problem.text);
@@ -138,9 +136,10 @@ impl<'a> Screen<'a> {
         }
 
         // An outage causes many gaps, which must not push its findings off the screen.
-        let gaps = &self.overview.not_seen;
+        let gaps = self.overview.gaps.iter().map(|gap| &*gap.sentence);
+        let gaps = gaps.collect::<Vec<_>>();
         if layout.rows == 0 && gaps.len() > 1 {
-            text += &line("not seen  ", &first_names(gaps, 1));
+            text += &line("not seen  ", &first_names(&gaps, 1));
         } else {
             text.extend(gaps.iter().map(|gap| line("not seen  ", gap)));
         }
@@ -148,23 +147,24 @@ impl<'a> Screen<'a> {
     }
 
     fn summaries(&self) -> String {
-        let width = self
-            .summaries
+        let lines = &self.checklist.lines;
+        let width = lines
             .iter()
-            .map(|(_, summary)| summary.headline.len())
+            .map(|line| line.summary.headline.len())
             .fold(HEADLINE_COLUMNS_MIN, usize::max);
-        self.summaries
+        lines
             .iter()
-            .map(|(name, summary)| self.summary_line(&format!("{name:<14}"), summary, width))
+            .map(|line| self.summary_line(&format!("{:<15}", line.name), &line.summary, width))
             .collect()
     }
 
     /// Formats `summary` after `start`. A headline shorter than `width` is padded.
     fn summary_line(&self, start: &str, summary: &Summary, width: usize) -> String {
         let style = match summary.status {
-            Status::Good | Status::Unknown => Style::BOLD,
-            Status::Attention => Style::rgb(0x00fe_de00).bold(),
-            Status::Bad => Style::rgb(0x00fe_0000).bold(),
+            Status::NotApplicable => Style::FAINT,
+            Status::Good | Status::NotSeen => Style::BOLD,
+            Status::Note => Style::rgb(0x00fe_de00).bold(),
+            Status::Problem => Style::rgb(0x00fe_0000).bold(),
         };
         let headline = self.output.paint(style, &summary.headline);
         if summary.details.is_empty() {

@@ -27,6 +27,7 @@ impl ClusterAdmin {
             .essential_keys()
             .filter(|(_, mark)| mark.ended_by.is_none());
         let backed_up = self.backups().coverage.count_in(&state);
+        let a_day_ago = Timestamp::from_seconds(Timestamp::now().seconds - 24 * 3600);
         let site = self.raft().local().settings().site.clone();
         // Only a node that belongs to a site can have rejoined after a takeover.
         let has_site = !site.is_empty();
@@ -45,6 +46,7 @@ impl ClusterAdmin {
             kv_limit: secret_limit_diagnosis(&state, kv_mounts),
             snapshots: self.scheduled_snapshots(),
             snapshot_downloaded: self.backups().last_download(),
+            newest_used_key: state.newest_used_key(a_day_ago).map(|time| time.seconds),
             keys_with_backup: Some(backed_up.verified),
             keys_only_downloaded: Some(backed_up.only_downloaded),
             // The setting has no effect on keys in an external keystore, which need no quorum.

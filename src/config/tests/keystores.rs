@@ -436,6 +436,13 @@ fn a_migration_source_is_validated_and_recognized_by_its_fingerprint() {
 /// A misplaced section that determines where keys are stored is an error. Any other unknown key is
 /// ignored.
 #[test]
+fn an_ignored_key_explains_a_missing_setting_of_the_keystore() {
+    let vault = "keystore: {vault: {endpoint: 'https://vault', approle: {role_id: a}}}\n";
+    let text = error(&format!("{HEAD}{vault}"));
+    assert!(text.contains("'keystore.vault.approle.role_id'"), "{text}");
+}
+
+#[test]
 fn a_misplaced_key_storage_section_is_an_error() {
     let error = |yaml: &str| {
         parse(format!("{HEAD}{yaml}").as_bytes(), &|_| None)

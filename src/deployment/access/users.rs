@@ -7,6 +7,8 @@
 //! credentials of AWS KMS clients are derived from it. Only the configured admin may use such a
 //! key, whatever the policies allow.
 
+use std::collections::BTreeSet;
+
 use keswick_access::authz::policy::Policy;
 use keswick_api::kes_routes;
 use keswick_base::name::is_valid_key_name;
@@ -381,6 +383,14 @@ impl Report {
         self.note_names(
             "the configuration of these nodes gives other access",
             &differing_nodes,
+        );
+
+        let reports = survey.members.iter().flat_map(|member| &member.report);
+        let proxies = reports.chain([node]).flat_map(|one| &one.tls_proxies);
+        let proxies = proxies.map(String::as_str).collect::<BTreeSet<_>>();
+        self.note_names(
+            "these TLS proxies can act as any client",
+            &Vec::from_iter(proxies),
         );
 
         // Note it if the secret's path looks mistaken, given the KV mounts of the node.

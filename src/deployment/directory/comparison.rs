@@ -524,11 +524,29 @@ fn compare_settings(config: &KeptConfig, report: &NodeReport) -> impl Iterator<I
             "admin.identity" => DifferenceKind::Admin,
             _ => DifferenceKind::Setting,
         };
-        Some((
-            kind,
-            format!("has `{setting}` {stored}, but the cluster uses {running}"),
-        ))
+        Some((kind, describe_setting(setting, stored, running)))
     })
+}
+
+/// Describes that `setting` has the value `stored` in the directory, but `running` on a node.
+fn describe_setting(setting: &str, stored: &str, running: &str) -> String {
+    let feature = match setting {
+        "transit.mount" => "the Vault API",
+        "aws_kms" => "the AWS KMS API",
+        "audit" => "the audit log",
+        _ => "",
+    };
+    match (setting, stored, running) {
+        ("admin.identity", ..) => format!("has another admin (`{setting}`) than the node"),
+        ("policy", ..) => format!("has other policies (`{setting}`) than the node"),
+        (.., "off") if !feature.is_empty() => {
+            format!("turns {feature} on, but it is still off on the node")
+        }
+        (_, "off", _) if !feature.is_empty() => {
+            format!("turns {feature} off, but the node still has it")
+        }
+        _ => format!("sets `{setting}` to {stored}, but the node uses {running}"),
+    }
 }
 
 /// Describes the first difference between the root keys, their protection and the join secrets in

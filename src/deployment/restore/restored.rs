@@ -107,7 +107,7 @@ pub async fn report_other_snapshots(
     } else {
         notify(Notice::Caution(format!(
             "{node} writes its snapshots beside those of the original cluster, whose latest is \
-                 {file}. {REHEARSAL_ADVICE}"
+             {file}. That is right if the original cluster is lost. {REHEARSAL_ADVICE}"
         )));
     }
 }

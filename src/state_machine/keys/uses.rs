@@ -9,6 +9,7 @@
 
 use std::ops::Bound;
 
+use keswick_base::clock::Timestamp;
 use keswick_base::stored_name::StoredName;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
@@ -77,6 +78,18 @@ impl State {
             && StoredName::decode(name).is_key()
             && self.key(name).is_some()
             && self.last_use(name, RECORDING_START).is_none()
+    }
+
+    /// Returns the creation time of the newest key that has a recorded use, and was created
+    /// `before` a time. Returns `None` if there is no such key.
+    pub fn newest_used_key(&self, before: Timestamp) -> Option<Timestamp> {
+        self.uses
+            .keys()
+            .filter_map(|id| parse_version_id(id))
+            .filter(|(_, number)| *number != RECORDING_START)
+            .filter_map(|(name, _)| Some(self.key(name)?.created_at))
+            .filter(|created_at| *created_at < before)
+            .max()
     }
 
     /// Iterates over the last use of each version of a key, in ascending version order.

@@ -155,12 +155,21 @@ impl InspectedStore {
         Ok(())
     }
 
-    /// Returns whether the store confirms that `bucket` is not replicated.
-    pub(crate) async fn lacks_replication(&self, bucket: &str) -> bool {
+    /// Returns whether `bucket` is replicated.
+    ///
+    /// # Errors
+    ///
+    /// [`SkippedCheck`] if the store doesn't say.
+    pub(crate) async fn is_replicated(&self, bucket: &str) -> Result<bool, SkippedCheck> {
         let path = format!("{}?replication=", Request::path_of([bucket]));
-        self.get(path).await.is_ok_and(|response| {
-            StoreError::of(&response).code == "ReplicationConfigurationNotFoundError"
-        })
+        let response = self.get(path).await?;
+        if response.status == 200 {
+            return Ok(true);
+        }
+        match StoreError::of(&response).code.as_str() {
+            "ReplicationConfigurationNotFoundError" => Ok(false),
+            _ => Err(StoreError::refusal(&response, "read the replication rules")),
+        }
     }
 
     /// Lists up to `count` versions and delete markers whose names start with `prefix`, from

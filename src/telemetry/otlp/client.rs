@@ -2,6 +2,8 @@
 //! accept only metrics that the OpenTelemetry SDK has measured, and they add the headers of the
 //! environment even if the configuration names another receiver.
 
+use std::time::Duration;
+
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use keswick_base::os::os_error;
@@ -23,6 +25,10 @@ use super::{ExportSettings, ExportSettingsError, Protocol};
 
 /// Maximum size of a receiver's response.
 const EXPORT_RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+/// Milliseconds before each further attempt to send spans. Metrics need none, because their next
+/// export has all values.
+const SPAN_RETRY_PAUSES_MS: [u64; 3] = [100, 200, 400];
 
 /// Client for an OTLP receiver. The caller must apply a timeout.
 pub(crate) struct OtlpClient {
@@ -64,7 +70,10 @@ impl OtlpClient {
                 .await
                 .map_err(|status| grpc_reason(&status))?
                 .into_inner(),
-            Transport::Http(client) => self.send_http(&client, &message).await?,
+            Transport::Http(client) => self
+                .send_http(&client, &message)
+                .await
+                .map_err(|failure| failure.reason)?,
         };
 
         match response.partial_success {
@@ -76,19 +85,22 @@ impl OtlpClient {
         }
     }
 
-    /// Sends spans to the receiver. Fails with a reason if any of them are not accepted.
+    /// Sends spans to the receiver, and again while that is busy or unreachable. Fails with a
+    /// reason if any of them are not accepted.
     pub(crate) async fn send_spans(
         &self,
         message: ExportTraceServiceRequest,
     ) -> Result<(), String> {
-        let response: ExportTraceServiceResponse = match self.transport.current() {
-            Transport::Grpc(channel) => TraceServiceClient::new(channel)
-                .max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX)
-                .export(self.grpc_request(message))
-                .await
-                .map_err(|status| grpc_reason(&status))?
-                .into_inner(),
-            Transport::Http(client) => self.send_http(&client, &message).await?,
+        let mut pauses = SPAN_RETRY_PAUSES_MS.into_iter().map(Duration::from_millis);
+        let response = loop {
+            let failure = match self.try_send_spans(&message).await {
+                Ok(response) => break response,
+                Err(failure) => failure,
+            };
+            match pauses.next().filter(|_| failure.is_transient) {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None => return Err(failure.reason),
+            }
         };
 
         match response.partial_success {
@@ -97,6 +109,24 @@ impl OtlpClient {
                 partial.rejected_spans, partial.error_message
             )),
             _ => Ok(()),
+        }
+    }
+
+    async fn try_send_spans(
+        &self,
+        message: &ExportTraceServiceRequest,
+    ) -> Result<ExportTraceServiceResponse, SendFailure> {
+        match self.transport.current() {
+            Transport::Grpc(channel) => TraceServiceClient::new(channel)
+                .max_decoding_message_size(EXPORT_RESPONSE_BYTES_MAX)
+                .export(self.grpc_request(message.clone()))
+                .await
+                .map(tonic::Response::into_inner)
+                .map_err(|status| SendFailure {
+                    reason: grpc_reason(&status),
+                    is_transient: status.code() == tonic::Code::Unavailable,
+                }),
+            Transport::Http(client) => self.send_http(&client, message).await,
         }
     }
 
@@ -109,7 +139,7 @@ impl OtlpClient {
         &self,
         client: &reqwest::Client,
         message: &impl Message,
-    ) -> Result<R, String> {
+    ) -> Result<R, SendFailure> {
         let request = client
             .post(&self.endpoint)
             .headers(self.headers.clone())
@@ -119,15 +149,21 @@ impl OtlpClient {
             )
             .body(message.encode_to_vec())
             .send();
-        let mut response = request.await.map_err(|error| reason_of(&error))?;
+        let mut response = request.await?;
         if !response.status().is_success() {
-            return Err(format!("HTTP status {}", response.status()));
+            return Err(SendFailure {
+                reason: format!("HTTP status {}", response.status()),
+                is_transient: matches!(response.status().as_u16(), 429 | 502..=504),
+            });
         }
 
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| reason_of(&error))? {
+        while let Some(chunk) = response.chunk().await? {
             if body.len() + chunk.len() > EXPORT_RESPONSE_BYTES_MAX {
-                return Err("the answer is too long".to_owned());
+                return Err(SendFailure {
+                    reason: "the answer is too long".to_owned(),
+                    is_transient: false,
+                });
             }
             body.extend_from_slice(&chunk);
         }
@@ -149,6 +185,18 @@ fn grpc_reason(status: &tonic::Status) -> String {
     format!("{}: {}", status.code(), status.message())
 }
 
-fn reason_of(error: &reqwest::Error) -> String {
-    os_error::root_cause(error).map_or_else(|| error.to_string(), cause_text)
+/// Why a receiver has not accepted a request.
+struct SendFailure {
+    reason: String,
+    /// Whether the same request may succeed soon.
+    is_transient: bool,
+}
+
+impl From<reqwest::Error> for SendFailure {
+    fn from(error: reqwest::Error) -> Self {
+        Self {
+            reason: os_error::root_cause(&error).map_or_else(|| error.to_string(), cause_text),
+            is_transient: error.is_connect(),
+        }
+    }
 }

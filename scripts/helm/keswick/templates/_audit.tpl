@@ -1,6 +1,16 @@
+{{/* The section `audit`: that of the user's `config`, or else the one of `kes init`, unless `audit.enabled` is false. */}}
+{{- define "keswick.audit" -}}
+{{- if hasKey .Values.config "audit" }}
+{{- toYaml (.Values.config.audit | default dict) }}
+{{- else if ne (toString (.Values.audit).enabled) "false" -}}
+mode: best-effort
+file: { path: /var/log/kes/audit.jsonl }
+{{- end }}
+{{- end }}
+
 {{/* Not empty if the audit log is in /var/log/kes, and the user has mounted no volume for it. */}}
 {{- define "keswick.auditsToDataVolume" -}}
-{{- $isOnDataVolume := ((.Values.config.audit).file).path | toString | dir | eq "/var/log/kes" }}
+{{- $isOnDataVolume := ((include "keswick.audit" . | fromYaml).file).path | toString | dir | eq "/var/log/kes" }}
 {{- range .Values.volumeMounts }}
 {{- if has (clean .mountPath) (list "/var/log" "/var/log/kes") }}{{ $isOnDataVolume = false }}{{ end }}
 {{- end }}
@@ -10,7 +20,7 @@
 {{/* Default sizes of an audit log on the data volume. Fails if the user's sizes leave the keys less than half of it. */}}
 {{- define "keswick.auditSizes" -}}
 {{- $volume := include "keswick.bytes" .Values.storage.size | int64 }}
-{{- $file := .Values.config.audit.file }}
+{{- $file := (include "keswick.audit" . | fromYaml).file }}
 {{- $keep := include "keswick.bytes" (($file.keep).size | default (div $volume 10)) | int64 }}
 {{- $rotate := include "keswick.bytes" (($file.rotate).size | default (div $volume 100 | min 104857600)) | int64 }}
 {{- /* A full file exists twice while it is compressed. */}}

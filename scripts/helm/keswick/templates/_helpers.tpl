@@ -16,6 +16,7 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{/* The configuration, without what changes with the number of nodes: that needs no restart. */}}
 {{- define "keswick.config" -}}
 {{- $base := include "keswick.baseConfig" . | fromYaml }}
+{{- with include "keswick.audit" . | fromYaml }}{{ $base = mergeOverwrite $base (dict "audit" .) }}{{ end }}
 {{- $config := mergeOverwrite $base (deepCopy .Values.config) }}
 {{- range $api := list "transit" "aws_kms" }}
 {{- $section := get $config $api | default dict }}

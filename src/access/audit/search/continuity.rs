@@ -179,7 +179,8 @@ impl Continuity {
         } else {
             self.report_gap_until(
                 time,
-                "the server ended without a shutdown, so its last records may be missing",
+                "the server ended without a shutdown, or could not write this log until it \
+                 stopped, so its last records may be missing",
             );
         }
     }
