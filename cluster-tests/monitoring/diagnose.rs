@@ -487,7 +487,7 @@ async fn files_that_would_prevent_a_start_and_a_failed_reload_are_reported() {
     server.signal(Signal::HUP);
     server.until_logged(&["level=ERROR", "the reload has failed"]);
     run.write("server.yml", config);
-    until_finding(server, "reload_failed", "kes reload");
+    until_finding(server, "reload_failed", "kes server --check");
     let metrics = ClientSettings::named(server.port, "admin")
         .get("/v1/metrics")
         .await;

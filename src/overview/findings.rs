@@ -109,6 +109,7 @@ pub(crate) fn about_keys(keys: &Keys, applications: &[Application]) -> Vec<Findi
             "does not exist",
             "create the key only if it never existed; otherwise see repair/recovery.md",
         ),
+        keys_without_client(keys, applications),
         overdue_rotations(keys),
     ]
     .into_iter()
@@ -166,6 +167,34 @@ fn of_applications(
     (!keys.is_empty()).then(|| Finding {
         keys,
         ..Finding::new(severity, code, message, action)
+    })
+}
+
+/// Reports recently used keys that no application may use. The nodes forget a denied client after
+/// an hour, so nothing else shows that a changed grant has locked one out overnight.
+fn keys_without_client(keys: &Keys, applications: &[Application]) -> Option<Finding> {
+    // Without any application, the admins use the keys. An unread policy may allow any key.
+    if applications.iter().all(Application::is_admin)
+        || applications.iter().any(|one| one.preset.is_none())
+    {
+        return None;
+    }
+
+    let idle = keys.names_with(|key| key.has_fallen_idle && !key.disabled);
+    let with_client = applications.iter().filter(|one| !one.lacks_client);
+    let rights = with_client.flat_map(Application::used_keys);
+    let patterns = rights.map(|right| &right.pattern).collect::<BTreeSet<_>>();
+    let mut keys = idle.iter().cloned().collect::<BTreeSet<_>>();
+    for name in patterns.iter().flat_map(|pattern| matching(&idle, pattern)) {
+        keys.remove(name);
+    }
+
+    let message = "no application may use a key that was recently in use";
+    let action = "unless that is intended, add it to the grant of its application; 'kes audit \
+                  search --key NAME' shows who has used it";
+    (!keys.is_empty()).then(|| Finding {
+        keys,
+        ..Finding::new(Note, "key_without_client", message, action)
     })
 }
 

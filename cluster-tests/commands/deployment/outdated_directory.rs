@@ -51,7 +51,7 @@ const CASES: [Case; 7] = [
         |hosts| {
             drop(hosts.succeeds("sed -i 's/^cluster:/transit: {enabled: true}\\n&/' kes-cluster/*/config.yml; put_all"));
         },
-        "`transit.mount`",
+        "the Vault API",
         [Refuses, HARMLESS, HARMLESS, HARMLESS],
     ),
     Case(

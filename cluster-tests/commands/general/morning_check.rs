@@ -133,7 +133,7 @@ fn restart_later(cluster: &NewCluster, server: Server, days: u32) -> Server {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_used_key_without_a_copy_and_an_unused_default_key_fail_after_a_day() {
+fn a_used_key_without_a_copy_or_a_client_and_an_unused_default_key_show_after_a_day() {
     let cluster = init(1);
     cluster.run.set_variable("KES_TEST_HOUR_MS", "500");
     let (cluster, server) = cluster.start_single_node();
@@ -154,6 +154,15 @@ fn a_used_key_without_a_copy_and_an_unused_default_key_fail_after_a_day() {
     cluster.fails("kes overview --json >&2", "default_key_unused");
     cluster.succeeds("kes key dek minio-default");
     cluster.until_printed("kes overview && echo passed", "passed");
+
+    let is_noted = || {
+        cluster
+            .output("kes overview")
+            .contains("no application may use")
+    };
+    assert!(is_noted());
+    cluster.succeeds("kes access grant billing --keys used");
+    assert!(!is_noted());
 }
 
 #[test]

@@ -39,10 +39,11 @@ check_store() { # NAME
     [ "$(mc cat "${objects[@]/#/store/}")" = "$(printf 'secret %s\n' "${objects[@]}")" ]
     [ "$(plain_text)" = "$old_plain_text" ]
 }
-# Runs a block with `kes diagnose --store`.
+# Runs a block with `kes diagnose --store`. Only the bucket without a rule may cause a finding.
 diagnose() { # TITLE NUMBER
-    follow "$@"
+    follow "$@" >/dev/null || true
     grep -qF "$(commands "$manual" 'Add Keswick' text)" ~/output || { cat ~/output && return 1; }
+    if grep -E '^critical|^warning' ~/output | grep -v 'auto: .*no encryption rule'; then return 1; fi
 }
 restore() { # NAME
     follow Restore 2
@@ -129,7 +130,10 @@ life_cycle() {
     [ -z "$(docker port "$(compose ps -q keswick)")" ]
     retry 180 sh -c 'docker compose run --rm kes cluster snapshot show "$(ls kes-snapshots/*.snapshot | tail -n 1)" | grep minio-default'
     follow 'Back up'
+    mentions 'no encryption rule' kes overview --store store
+    follow 'Add Keswick' 4
     retry 60 prints '^No problems found' kes overview --store store
+    mc encrypt clear store/auto >/dev/null
 
     step "restarts in either order"
     for order in 'keswick minio' 'minio keswick'; do

@@ -2,6 +2,7 @@
 
 use keswick_base::text::lists::first_names;
 use keswick_base::text::printable::escape_for_display;
+use keswick_diagnosis::Severity;
 use keswick_overview::{Application, Checklist, Key, Overview, Problem, Status, Summary};
 
 use crate::diagnosis::severity_label;
@@ -17,15 +18,15 @@ const PIPE_COLUMNS: usize = 80;
 /// Width to which the headlines of the summaries are padded, unless one is longer.
 const HEADLINE_COLUMNS_MIN: usize = 14;
 
-/// Number of rows that a table keeps until the advice has been dropped.
+/// Number of rows that a table keeps until the advice of notes has been dropped.
 const ROWS_MIN: usize = 3;
 
 /// How much the text shows.
 #[derive(Clone, Copy)]
 struct Layout {
     problems: usize,
-    /// Whether each problem is followed by its next step.
-    has_advice: bool,
+    /// The least urgent severity whose problems are followed by their next step.
+    advice: Option<Severity>,
     /// Maximum number of rows in each table.
     rows: usize,
 }
@@ -34,20 +35,23 @@ struct Layout {
 pub(super) fn text(overview: &Overview, output: Output) -> String {
     let screen = Screen::new(overview, output);
     let all = screen.problems.len().min(LINES_MAX);
-    let layout = |problems, has_advice, rows| Layout {
+    let layout = |problems, advice, rows| Layout {
         problems,
-        has_advice,
+        advice,
         rows,
     };
 
-    // Drop table rows first, then the advice, and problems only at last.
-    let with_advice = (ROWS_MIN..LINES_MAX).map(|rows| layout(all, true, rows));
-    let without_advice = (0..LINES_MAX).map(|rows| layout(all, false, rows));
-    let fewer_problems = (1..all).map(|problems| layout(problems, false, 0));
+    // Drop most table rows first, then the advice of notes, the other rows, the other advice, and
+    // problems only at last.
+    let with_advice = (ROWS_MIN..LINES_MAX).map(|rows| layout(all, Some(Severity::Note), rows));
+    let with_urgent_advice = (0..LINES_MAX).map(|rows| layout(all, Some(Severity::Warning), rows));
+    let without_advice = (0..LINES_MAX).map(|rows| layout(all, None, rows));
+    let fewer_problems = (1..all).map(|problems| layout(problems, None, 0));
 
     let mut text = String::new();
     for layout in fewer_problems
         .chain(without_advice)
+        .chain(with_urgent_advice)
         .chain(with_advice)
         .rev()
     {
@@ -124,7 +128,7 @@ impl<'a> Screen<'a> {
         for problem in self.problems.iter().take(layout.problems) {
             let label = severity_label(&self.output, problem.severity);
             text += &line(&format!("{label}  "), &problem.text);
-            if layout.has_advice {
+            if Some(problem.severity) <= layout.advice {
                 text += &line(INDENT, &format!("Next: {}", problem.action));
             }
         }

@@ -18,8 +18,8 @@ use crate::directory::certificates::{AUTHORITY_FILE, NEXT_AUTHORITY_FILE};
 use crate::directory::inventory::INVENTORY_FILE;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{
-    ADMIN_KEY_FILE, CONFIG_FILE, DEFAULT_DIRECTORY, REMOVAL_FILE, check_not_encrypted, deployed,
-    read_visible_files, refused, root_key_archive,
+    ADMIN_KEY_FILE, CONFIG_FILE, DEFAULT_DIRECTORY, REMOVAL_FILE, SERVICE_HOME,
+    check_not_encrypted, deployed, read_visible_files, refused, root_key_archive,
 };
 use crate::environment_file::SERVER_CERTIFICATES;
 
@@ -165,6 +165,26 @@ impl Contents {
             RootKeyFile::parse("", self.named_file(node, path.as_ref())?.expose()).ok()
         };
         self.configs().iter().filter_map(key_file).collect()
+    }
+
+    /// Fails if a node's folder should have a root key file, but has lost it.
+    pub(crate) fn check_has_root_keys(&self) -> Result<(), DeploymentError> {
+        for node in self.configs() {
+            let Some(path) = node.get("cluster.root_key.file").map(PathBuf::from) else {
+                continue;
+            };
+            let home = node.node()?.home.unwrap_or_else(|| SERVICE_HOME.to_owned());
+            let content = self.named_file(&node, &path).map(SecretBytes::expose);
+            if path.starts_with(home) && RootKeyFile::parse("", content.unwrap_or(&[])).is_err() {
+                return Err(refused(&format!(
+                    "the root key in '{}' is missing or damaged. Put it back; '{}' beside that \
+                     folder has a copy",
+                    node.directory.display(),
+                    root_key_archive::FOLDER
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Returns all files with root keys, including former keys.

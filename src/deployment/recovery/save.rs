@@ -77,6 +77,9 @@ impl<'a> Current<'a> {
         };
 
         let (contents, protected_keys) = Contents::read(directory)?;
+        if !record.saved_root_keys.is_empty() {
+            contents.check_has_root_keys()?;
+        }
         // A grant's `env` has the paths of one admin's machine.
         let compared = contents.0.iter().filter(|(path, _)| !path.ends_with("env"));
         let digests = compared.map(|(path, content)| (path, files::digest(content.expose())));

@@ -376,6 +376,16 @@ async fn a_backup_machine_that_was_left_out_keeps_the_warning() {
 }
 
 #[tokio::test]
+async fn a_directory_that_has_lost_a_root_key_does_not_become_the_newest_file() {
+    let machine = Machine::new();
+    machine.save();
+    fs::remove_file(machine.path("ours/node2/root.key")).unwrap();
+
+    let error = Current::prepare(&machine.path("ours")).err().unwrap();
+    assert!(error.to_string().contains("missing or damaged"), "{error}");
+}
+
+#[tokio::test]
 async fn a_copy_of_a_node_is_not_saved_as_a_member() {
     let machine = Machine::new();
     let config = fs::read_to_string(machine.path("ours/node1/config.yml")).unwrap();
