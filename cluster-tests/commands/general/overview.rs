@@ -98,7 +98,7 @@ fn problems_of_keys_and_applications_show_before_any_client_fails() {
         (
             "(. billing-access/env; for _ in 1 2 3; do ! kes key dek minio-default; done)",
             1,
-            ["warning billing:", "invoices 3 denied"],
+            ["warning billing:", "was denied 3 times"],
         ),
     ] {
         assert_shows(&screen(&cluster, script, code), &parts);
@@ -159,7 +159,7 @@ fn a_dead_member_hides_no_key_and_a_dead_cluster_is_not_seen() {
     cluster.succeeds("kes cluster status --wait; kes key create my-key");
 
     servers[0].kill();
-    cluster.until_printed("kes overview", "my-key");
+    cluster.until_printed("kes overview --json", "my-key");
     assert_shows(
         &screen(&cluster, "true", 1),
         &[
