@@ -130,6 +130,8 @@ life_cycle() {
     [ -z "$(docker port "$(compose ps -q keswick)")" ]
     retry 180 sh -c 'docker compose run --rm kes cluster snapshot show "$(ls kes-snapshots/*.snapshot | tail -n 1)" | grep minio-default'
     follow 'Back up'
+    # The first snapshot can be older than MinIO's grant.
+    retry 180 prints '"lag_seconds": *0\b' kes backup kes-backup --json
     mentions 'no encryption rule' kes overview --store store
     follow 'Add Keswick' 4
     retry 60 prints '^No problems found' kes overview --store store
