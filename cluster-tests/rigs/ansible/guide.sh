@@ -89,7 +89,10 @@ routine() {
 
 # A client of the team, with the APIs of Vault and AWS.
 team() ( # PATH JSON | AWS-ACTION JSON
-    cd team && . ./env && set -a && . ./aws.env
+    # shellcheck source=/dev/null
+    cd team && . ./env
+    # shellcheck source=/dev/null
+    set -a && . ./aws.env
     local request=(-H "X-Vault-Token: $VAULT_TOKEN" "$VAULT_ADDR/v1/transit/$1")
     [[ $1 == */* ]] || request=(--aws-sigv4 "aws:amz:$AWS_REGION:kms" --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY"
         -H "X-Amz-Target: TrentService.$1" -H 'Content-Type: application/x-amz-json-1.1' "$VAULT_ADDR")
