@@ -204,6 +204,10 @@ def plain_text(site: Site) -> None:
     restart(site.store)
 
 
+def wait_until(moment: float) -> None:
+    wait_for("a later second", lambda: time.time() > moment)
+
+
 def first_start(site: Site) -> None:
     """An upload between the creation of the default key and MinIO's start with it is no fault. A later plain one is."""
     next_key = "export MINIO_KMS_KES_KEY_NAME=minio-next"
@@ -213,7 +217,7 @@ def first_start(site: Site) -> None:
         shell("mc encrypt clear store/switch")
         client.put(f"switch/{name}")
         # MinIO reports its uptime in whole seconds.
-        wait_for("a later second", lambda start=time.time(): time.time() > start + 2)
+        wait_until(time.time() + 2)
 
         restart(site.store, next_key)
         Report("store/switch --add-rules").expect(*codes)
