@@ -362,7 +362,7 @@ async fn a_first_site_that_keeps_its_quorum_is_reported_as_a_second_cluster() {
     );
     let output = cluster.nodes[1].kes(&["diagnose", "-k", "--server", &cluster.server_list()]);
     assert!(
-        String::from_utf8_lossy(&output.stdout).contains("lead two clusters"),
+        String::from_utf8_lossy(&output.stdout).contains("has split into two"),
         "{output:?}"
     );
 }
