@@ -202,7 +202,6 @@ mod tests {
                 "it must begin with 'kes:root:v1:'",
             ),
             ("kes: invalid API key", "kes: invalid API key"),
-            ("AGE-SECRET-KEY-1QQ kes:v1:KEY", "AGE-SECRET-KEY-… kes:v1:…"),
             ("kes:v1:ä", "kes:v1:ä"),
             ("", ""),
         ] {
@@ -210,6 +209,10 @@ mod tests {
             assert_eq!(redact_keys(&text), expected);
             assert!(is_plain || !redact_keys(&text).contains(KEY));
         }
+        assert_eq!(
+            redact_keys("AGE-SECRET-KEY-1QQ kes:v1:abc"),
+            "AGE-SECRET-KEY-… kes:v1:…"
+        );
         assert!(has_key_prefix("kes:v1:") && has_key_prefix("kes:root:v1:x"));
         assert!(!has_key_prefix("my-key") && !has_key_prefix(" kes:v1:"));
     }
