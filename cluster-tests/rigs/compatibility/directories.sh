@@ -70,7 +70,13 @@ check_backup() {
     prints Opened client "$kes" backup --check backup --from kes-cluster
     decrypts app-key as alice
     as backup backup backup >/dev/null
-    for file in stored-backup/*; do cmp "$file" "backup/${file#*/}"; done
+    for file in stored-backup/*; do
+        case $file in
+        # The job adds to the index, but keeps what it has.
+        *.index.json) jq -e --slurpfile stored "$file" 'contains($stored[0])' "backup/${file#*/}" >/dev/null ;;
+        *) cmp "$file" "backup/${file#*/}" ;;
+        esac
+    done
 
     stop_all
     mv kes-cluster lost
