@@ -180,12 +180,12 @@ fn keys_without_client(keys: &Keys, applications: &[Application]) -> Option<Find
         return None;
     }
 
-    let idle = keys.names_with(|key| key.has_fallen_idle && !key.disabled);
+    let used = keys.names_with(|key| key.was_used_recently && !key.disabled);
     let with_client = applications.iter().filter(|one| !one.lacks_client);
     let rights = with_client.flat_map(Application::used_keys);
     let patterns = rights.map(|right| &right.pattern).collect::<BTreeSet<_>>();
-    let mut keys = idle.iter().cloned().collect::<BTreeSet<_>>();
-    for name in patterns.iter().flat_map(|pattern| matching(&idle, pattern)) {
+    let mut keys = used.iter().cloned().collect::<BTreeSet<_>>();
+    for name in patterns.iter().flat_map(|pattern| matching(&used, pattern)) {
         keys.remove(name);
     }
 

@@ -87,9 +87,9 @@ pub struct Key {
     /// Whether the key is known to have had no use, for at least a day since its creation.
     #[serde(skip)]
     pub(crate) is_never_used: bool,
-    /// Whether the key was used in the last three days, which cover a weekend, but not just now.
+    /// Whether the key was used in the last three days, but not in the last two hours.
     #[serde(skip)]
-    pub(crate) has_fallen_idle: bool,
+    pub(crate) was_used_recently: bool,
     /// Whether the key is a default key that lacks a protection which the keystore offers.
     #[serde(skip)]
     pub(crate) lacks_protection: bool,
@@ -146,11 +146,11 @@ impl Key {
             key.last_use.is_none() && is_recorded_from_start && key.uses_recorded_hours >= Some(24);
 
         let last_use = key.last_use.as_ref().and_then(|last| Time::parse(&last.at));
-        let is_idle = |time| (2 * HOUR..3 * DAY).contains(&now.seconds_since(time));
+        let is_recent = |time| (2 * HOUR..3 * DAY).contains(&now.seconds_since(time));
 
         Self {
             is_never_used,
-            has_fallen_idle: last_use.is_some_and(is_idle),
+            was_used_recently: last_use.is_some_and(is_recent),
             version: current.map_or(1, |current| current.version),
             created_at,
             rotated_at,

@@ -51,7 +51,6 @@ impl Contents {
             .map(PathBuf::from),
         );
         let mut nodes = NodeConfig::read_all(directory)?;
-        check_no_copies(&nodes)?;
         nodes.extend(NodeConfig::read_removed(directory));
         for node in &nodes {
             let folder = Path::new(node.directory.file_name().unwrap_or_default());
@@ -244,7 +243,7 @@ impl Contents {
 }
 
 /// Fails if two of the `nodes` have one address. A restore would take the copy for a member.
-fn check_no_copies(nodes: &[NodeConfig]) -> Result<(), DeploymentError> {
+pub(super) fn check_no_copies(nodes: &[NodeConfig]) -> Result<(), DeploymentError> {
     let mut folders = BTreeMap::new();
     for node in nodes {
         let address = node.cluster_address();

@@ -18,7 +18,7 @@ use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_client::Client;
 use keswick_diagnosis::{Finding, Severity};
 
-use super::contents::{ACCESS_FOLDERS, Contents};
+use super::contents::{ACCESS_FOLDERS, Contents, check_no_copies};
 use super::{KEY_FILE, RECORD_FILE, Record};
 use crate::DeploymentError;
 use crate::directory::deployed::Deployed;
@@ -71,15 +71,17 @@ impl<'a> Current<'a> {
         let Some(recipient) = record.recipient() else {
             return Ok(None);
         };
-        let cluster = cluster_id_of(&NodeConfig::read_all(directory)?);
-        let Some(cluster) = cluster.filter(|id| is_cluster_id(id)) else {
+        let nodes = NodeConfig::read_all(directory)?;
+        let Some(cluster) = cluster_id_of(&nodes).filter(|id| is_cluster_id(id)) else {
             return Ok(None);
         };
 
+        check_no_copies(&nodes)?;
         let (contents, protected_keys) = Contents::read(directory)?;
         if !record.saved_root_keys.is_empty() {
             contents.check_has_root_keys()?;
         }
+
         // A grant's `env` has the paths of one admin's machine.
         let compared = contents.0.iter().filter(|(path, _)| !path.ends_with("env"));
         let digests = compared.map(|(path, content)| (path, files::digest(content.expose())));
@@ -96,8 +98,8 @@ impl<'a> Current<'a> {
         }))
     }
 
-    /// Works like `read`, after it has archived the nodes' root keys, and has told the credentials
-    /// of the backup job that their folder must have a directory file.
+    /// Works like `read`, after it has archived the nodes' root keys, and has added
+    /// [`EXPECTS_DIRECTORY`] to the variables of the backup job.
     pub fn prepare(directory: &'a Path) -> Result<Option<Self>, DeploymentError> {
         let Some(current) = Self::read(directory)? else {
             return Ok(None);
