@@ -1,6 +1,7 @@
 //! Starts faults of machines, links and disks, and plans their end.
 
 use keswick_storage::DiskOperation;
+use openraft::async_runtime::WatchReceiver as _;
 
 use crate::cluster::Cluster;
 use crate::harness::random::rng::Rng;
@@ -230,7 +231,7 @@ pub(crate) fn compact_log(cluster: &Cluster, node: usize, kept: u64) {
         // Ignore the errors: Raft has stopped.
         let _ = raft.trigger().snapshot().await;
         let _ = metrics
-            .wait_for(|metrics| metrics.snapshot.is_some_and(|last| last.index >= applied))
+            .wait_until(|metrics| metrics.snapshot.is_some_and(|last| last.index >= applied))
             .await;
         let _ = raft.trigger().purge_log(applied.saturating_sub(kept)).await;
     });

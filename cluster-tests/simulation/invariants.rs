@@ -7,8 +7,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use keswick_state_machine::State;
-use keswick_storage::{LogId, Member, NodeId, Vote};
-use openraft::{LeaderId, Membership, RaftMetrics, ServerState, StoredMembership};
+use keswick_storage::{LeaderId, LogId, Member, NodeId, StoredMembership, TypeConfig, Vote};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::{Membership, RaftMetrics, ServerState};
 use serde::{Deserialize, Serialize};
 
 use crate::node::{Node, Server};
@@ -93,7 +94,7 @@ pub(crate) enum Invariant {
 type EntrySummary = (LogId, Option<u64>);
 
 /// What was last seen of one node.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct NodeObservation {
     /// The node's process and the number of its disk replacements.
     identity: Option<(ProcessId, usize)>,
@@ -103,6 +104,18 @@ struct NodeObservation {
     applied: Option<LogId>,
 }
 
+impl Default for NodeObservation {
+    fn default() -> Self {
+        Self {
+            identity: None,
+            vote: Vote::new(0, 0),
+            last_log: None,
+            committed: None,
+            applied: None,
+        }
+    }
+}
+
 /// Remembers what the nodes have done, and checks each step against it.
 pub(crate) struct Observer {
     nodes: Vec<NodeObservation>,
@@ -110,10 +123,10 @@ pub(crate) struct Observer {
     entries: BTreeMap<LogId, u64>,
     committed: BTreeMap<u64, EntrySummary>,
     /// The last entry that each leader has committed.
-    committed_by: BTreeMap<LeaderId<NodeId>, LogId>,
+    committed_by: BTreeMap<LeaderId, LogId>,
     /// The state after each index, as the first node to reach the index had it.
     states: BTreeMap<u64, State>,
-    membership: StoredMembership<NodeId, Member>,
+    membership: StoredMembership,
     /// All nodes that have ever been members.
     former_members: BTreeSet<NodeId>,
     /// Whether the logs may have diverged because a majority has lost entries. If so, only checks of single nodes apply.
@@ -171,15 +184,11 @@ impl Observer {
             server.raft.local().consensus().metrics(),
             server.raft.local().consensus().data_metrics(),
         );
-        let metrics = metrics.borrow();
-        // openraft publishes empty metrics until its first loop iteration.
-        if metrics.vote == Vote::default() && metrics.last_log_index.is_none() {
-            return;
-        }
+        let metrics = metrics.borrow_watched();
         let seen = NodeObservation {
             identity: Some((process, node.disks_replaced)),
             vote: metrics.vote,
-            last_log: data.borrow().last_log,
+            last_log: data.borrow_watched().last_log,
             committed: server.storage.history().last_committed(),
             applied: server.storage.applied().load().last_applied,
         };
@@ -340,7 +349,7 @@ impl Observer {
 
 fn check_single_node(
     node: &Node,
-    metrics: &RaftMetrics<NodeId, Member>,
+    metrics: &RaftMetrics<TypeConfig>,
     before: &NodeObservation,
     seen: &NodeObservation,
 ) {

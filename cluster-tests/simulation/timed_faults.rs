@@ -118,7 +118,15 @@ pub(crate) fn lagging_member_with_higher_vote(cluster: &mut Cluster, rng: &mut R
     cut_off(follower);
     // Skip the pre-vote, as if the follower had won it just before it was cut off.
     cluster.request(follower, async |server| {
-        drop(server.raft.local().consensus().trigger().elect().await);
+        drop(
+            server
+                .raft
+                .local()
+                .consensus()
+                .trigger()
+                .elect(/* pre_vote */ false)
+                .await,
+        );
     });
     append_entries(cluster, leader, 3);
     compact_log(cluster, leader, 0);

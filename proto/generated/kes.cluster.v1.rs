@@ -143,14 +143,24 @@ pub struct AppendEntriesRequest {
     #[prost(uint32, tag = "6")]
     pub quorum_age_ms: u32,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AppendEntriesResponse {
+    /// Optional, and only with `conflict`. It saves the leader the search for the end of the follower's log.
+    #[prost(message, optional, tag = "5")]
+    pub conflict_hint: ::core::option::Option<append_entries_response::ConflictHint>,
     #[prost(oneof = "append_entries_response::Outcome", tags = "1, 2, 3, 4")]
     pub outcome: ::core::option::Option<append_entries_response::Outcome>,
 }
 /// Nested message and enum types in `AppendEntriesResponse`.
 pub mod append_entries_response {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    #[prost(skip_debug)]
+    pub struct ConflictHint {
+        /// Some entries of the follower's log in ascending order, ending with its last one. Empty if the log is empty.
+        #[prost(message, repeated, tag = "1")]
+        pub log_ids: ::prost::alloc::vec::Vec<super::LogId>,
+    }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     #[prost(skip_debug)]
     pub struct PartialSuccess {
@@ -201,6 +211,7 @@ pub struct SnapshotHeader {
     pub last_log_id: ::core::option::Option<LogId>,
     #[prost(message, optional, tag = "3")]
     pub last_membership: ::core::option::Option<StoredMembership>,
+    /// Must equal the name in the snapshot's file.
     #[prost(string, tag = "4")]
     pub snapshot_id: ::prost::alloc::string::String,
     /// Length of the image in bytes.
@@ -232,6 +243,7 @@ pub mod raft_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -402,6 +414,7 @@ pub mod raft_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServiceServer.
@@ -1191,6 +1204,9 @@ pub struct Refusal {
     /// Human-readable details.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
+    /// With KIND_CONFLICT and KIND_UNREACHABLE: the leader has not begun the change. Otherwise it may have taken effect.
+    #[prost(bool, tag = "3")]
+    pub has_no_effect: bool,
 }
 /// Nested message and enum types in `Refusal`.
 pub mod refusal {
@@ -1291,6 +1307,7 @@ pub mod control_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -1845,6 +1862,7 @@ pub mod control_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServiceServer.
@@ -2929,6 +2947,7 @@ pub mod key_share_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -3050,6 +3069,7 @@ pub mod key_share_service_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KeyShareServiceServer.

@@ -67,4 +67,19 @@ pub enum MembershipError {
     /// The affected node, or a majority of the voters, doesn't respond.
     #[error("{0}")]
     Unreachable(String),
+    /// A conflict or an unreachable node has stopped a change that may have taken effect. Without
+    /// this wrapper, those two errors mean that nothing has changed.
+    #[error(transparent)]
+    Begun(Box<Self>),
+}
+
+impl MembershipError {
+    /// Marks a conflict or an unreachable node as [`Self::Begun`]. Other errors stay as they are.
+    #[must_use]
+    pub fn begun(self) -> Self {
+        match self {
+            Self::Conflict(_) | Self::Unreachable(_) => Self::Begun(Box::new(self)),
+            other => other,
+        }
+    }
 }

@@ -6,8 +6,7 @@ use std::time::Duration;
 pub(crate) const KEYSTORE_PROBE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Delay before a follower rejects Raft log entries that it has no space for or can't decode, which
-/// the leader then sends again. It is well below the heartbeat interval, because the leader sends
-/// no heartbeat while it waits.
+/// the leader then sends again.
 pub(crate) const RESEND_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maximum number of log entries per message. A follower catches up by at most this many entries

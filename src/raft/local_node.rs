@@ -8,14 +8,15 @@ use std::time::Duration;
 use keswick_base::cluster_error::LocalFailure;
 use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_state_machine::{MemberRecord, PolicyChanges, State, VersionChanges};
-use keswick_storage::{DbError, LogId, NodeId, StorageHandle, TypeConfig};
+use keswick_storage::{DbError, LogId, NodeId, StateStore, StorageHandle, TypeConfig};
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 
 use crate::error::ClusterError;
 use crate::settings::Settings;
 use crate::view::{ClusterView, QuorumContactTracker};
 
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateStore>;
 
 /// This node's Raft instance, storage and settings.
 pub struct LocalNode {
@@ -52,7 +53,7 @@ impl LocalNode {
     /// Returns the ID of the last entry in this node's log, or `None` if the log is empty or Raft
     /// has not loaded it yet.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
-        self.raft.data_metrics().borrow().last_log
+        self.raft.data_metrics().borrow_watched().last_log
     }
 
     /// Waits until this node has applied the entry at `index`. Returns false if that will never
@@ -148,7 +149,7 @@ impl LocalNode {
 
     /// Returns the openraft instance, so that the simulation can check its metrics and trigger
     /// snapshots.
-    pub fn consensus(&self) -> &openraft::Raft<TypeConfig> {
+    pub fn consensus(&self) -> &Raft {
         &self.raft
     }
 

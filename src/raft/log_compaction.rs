@@ -1,12 +1,6 @@
-//! Bounds the log: requests a Raft snapshot when the log has many bytes, and purges the log after
-//! each snapshot. openraft also takes a snapshot when the log has many entries.
-//!
-//! openraft can purge the log itself, but then fails an assertion if a longer purge is still
-//! pending. That happens when `raft::root_keys::old_records` has requested a purge on a leader,
-//! which postpones it while a member is unreachable. A purge that is requested through
-//! `Raft::trigger`, as here, never shortens a pending one.
+//! Bounds the bytes of the log: requests a Raft snapshot when the log is large, and purges the log
+//! after each snapshot. openraft does the same for the number of entries.
 
-use keswick_base::limits::SNAPSHOT_LOG_KEPT;
 use keswick_storage::{LogId, StorageHandle, next_index};
 
 use crate::local_node::Raft;
@@ -52,9 +46,7 @@ impl LogCompactor {
             self.has_requested_next = false;
 
             // Keep the last entries, so that a member that lags a little needs no snapshot.
-            let first_kept = sizes
-                .start_of_last(KEPT_LOG_BYTES.max(state_bytes / 8), snapshot_end)
-                .max(snapshot_end.saturating_sub(SNAPSHOT_LOG_KEPT));
+            let first_kept = sizes.start_of_last(KEPT_LOG_BYTES.max(state_bytes / 8), snapshot_end);
             if let Some(last) = first_kept.checked_sub(1) {
                 // Ignore the error: it means that Raft has stopped, which is reported elsewhere.
                 let _ = raft.trigger().purge_log(last).await;

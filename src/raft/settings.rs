@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::SNAPSHOT_LOG_ENTRIES;
+use keswick_base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_LOG_KEPT};
 use keswick_crypto::at_rest::ClusterId;
 use keswick_storage::Member;
 use openraft::SnapshotPolicy;
@@ -69,6 +69,15 @@ pub struct Settings {
 
 /// Margin added to a leader's lease, to allow for clock drift and message latency.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_millis(30);
+
+/// Time by which openraft's own lease exceeds the leader lease. openraft refuses proposals unless a
+/// quorum has responded to a call that was sent within its lease, which slow links and disks must
+/// not cause. Neither reads nor votes depend on it.
+const OPENRAFT_LEASE: Duration = Duration::from_secs(60);
+
+/// Maximum number of committed batches of entries that wait to be applied. Beyond it, openraft
+/// responds to no call. It is large, because a node that needs an update applies nothing but votes.
+const UNAPPLIED_BATCHES_MAX: u64 = 1 << 20;
 
 /// The settings in `cluster.timing` are invalid.
 #[derive(Debug, thiserror::Error)]
@@ -127,12 +136,6 @@ impl Settings {
         self.election_timeout / 2
     }
 
-    /// Returns the leader lease of older releases, which use openraft's election timer. During the
-    /// lease, a node refuses to vote for a new leader.
-    pub(crate) fn old_leader_lease(&self) -> Duration {
-        self.election_timeout
-    }
-
     /// Returns the timeouts that decide when this node campaigns.
     ///
     /// A node campaigns only after a silence that allows for several slow fsyncs, during which
@@ -140,30 +143,29 @@ impl Settings {
     pub(crate) fn election_timing(&self) -> Timing {
         let silence_before_campaign = self.election_timeout * 3 / 2;
         Timing {
-            // Add a margin, because openraft's lease starts slightly later than this node's own
-            // timer.
+            // Add a margin, because the lease of a voter may start slightly later than this node's.
             lease: self.leader_lease() + LEASE_MARGIN,
             election_timeout: silence_before_campaign,
         }
     }
 
-    /// Converts the settings for openraft. `storage::raft_runtime` extends the timeouts that
-    /// openraft derives from these settings.
+    /// Converts the settings for openraft.
     pub(crate) fn openraft_config(&self) -> Result<Arc<openraft::Config>, TimingError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: "kes".to_owned(),
             heartbeat_interval: millis(self.heartbeat),
             // openraft's election timer is disabled, because this node decides itself when it
-            // campaigns. Despite their names, these two fields therefore only set the lease:
-            // openraft takes it from the maximum, which must exceed the minimum.
+            // campaigns. The minimum only limits how long a request for a vote waits to connect.
             election_timeout_min: millis(self.leader_lease()),
-            election_timeout_max: millis(self.leader_lease()) + 1,
+            election_timeout_max: millis(self.leader_lease() + OPENRAFT_LEASE),
             enable_elect: false,
+            // A former leader must pass the pre-vote too, because its disk may be an older copy.
+            enable_leader_restore: Some(false),
             max_payload_entries: APPEND_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_LOG_ENTRIES),
-            // openraft purges nothing by itself, see `raft::log_compaction`.
-            max_in_snapshot_log_to_keep: u64::MAX,
+            max_in_snapshot_log_to_keep: SNAPSHOT_LOG_KEPT,
+            state_machine_channel_size: Some(UNAPPLIED_BATCHES_MAX),
             replication_lag_threshold: SNAPSHOT_LOG_ENTRIES,
             install_snapshot_timeout: millis(SNAPSHOT_SEND_TIMEOUT),
             ..openraft::Config::default()

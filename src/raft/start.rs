@@ -13,7 +13,6 @@ use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_storage::{OpenError, Storage, StorageHandle};
-use openraft::storage::RaftLogStorage as _;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -157,11 +156,11 @@ impl ClusterNode {
         } = parts;
         let config = settings.openraft_config()?;
         let Storage {
-            mut log,
+            log,
             state,
             handle: storage_handle,
         } = storage;
-        let log_reader = log.get_log_reader().await;
+        let log_reader = log.reader();
 
         check_member(&storage_handle, &settings)?;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use keswick_base::clock::{BootClock, Clock};
 use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::level::Level;
-use keswick_storage::{Member, NodeId};
+use keswick_storage::{Member, NodeId, TypeConfig};
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
 
@@ -131,7 +131,7 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// Builds the view from the metrics of openraft.
-    pub(crate) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Self {
+    pub(crate) fn new(metrics: &RaftMetrics<TypeConfig>) -> Self {
         let membership = metrics.membership_config.membership();
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let matched = |id: &NodeId| -> Option<u64> {

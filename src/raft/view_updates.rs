@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::tasks::task;
-use keswick_storage::{LogId, Member, NodeId};
-use openraft::RaftMetrics;
+use keswick_storage::{LogId, TypeConfig};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::alias::SerdeInstantOf;
+use openraft::{Instant as _, RaftMetrics};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::election::campaign::CampaignController;
 use crate::limits::VIEW_INTERVAL;
@@ -22,17 +23,18 @@ use crate::view::{ClusterView, QuorumContactTracker, Role};
 struct MetricsSample {
     view: ClusterView,
     is_up_to_date_leader: bool,
-    millis_since_quorum_ack: Option<u64>,
+    /// When the latest call was sent to which a quorum has responded.
+    last_quorum_acked: Option<SerdeInstantOf<TypeConfig>>,
     /// Last entry of the newest Raft snapshot.
     snapshot: Option<LogId>,
 }
 
 impl MetricsSample {
-    fn new(metrics: &RaftMetrics<NodeId, Member>) -> Self {
+    fn new(metrics: &RaftMetrics<TypeConfig>) -> Self {
         Self {
             view: ClusterView::new(metrics),
             is_up_to_date_leader: is_up_to_date_leader(metrics),
-            millis_since_quorum_ack: metrics.millis_since_quorum_ack,
+            last_quorum_acked: metrics.last_quorum_acked,
             snapshot: metrics.snapshot,
         }
     }
@@ -54,14 +56,11 @@ pub(crate) async fn follow_metrics(
 ) {
     let mut metrics = raft.metrics();
     let mut last_leader = None;
-    // Remember when the metrics arrived. Their durations are relative to that time, and openraft
-    // sends no updates while it waits for the disk.
-    let mut received_at = Instant::now();
 
     loop {
         let sample = MetricsSample::new(&metrics.borrow_and_update());
         compactor.update(&raft, sample.snapshot).await;
-        record_contact_as_leader(&contact, &sample, received_at);
+        record_contact_as_leader(&contact, &sample);
 
         if contact.take_needs_barrier() {
             let barriers = barriers.clone();
@@ -89,22 +88,15 @@ pub(crate) async fn follow_metrics(
 
         // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has
         // stopped.
-        match tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
-            Ok(Ok(())) => received_at = Instant::now(),
-            Ok(Err(_ended)) => return,
-            Err(_elapsed) => {}
+        if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
+            return;
         }
     }
 }
 
-/// Records this node's contact with a quorum, if it is an up-to-date leader. The metrics in
-/// `sample` have arrived at `received_at`. A follower records its contact when it handles the
-/// leader's messages instead.
-fn record_contact_as_leader(
-    contact: &QuorumContactTracker,
-    sample: &MetricsSample,
-    received_at: Instant,
-) {
+/// Records this node's contact with a quorum, if it is an up-to-date leader. A follower records its
+/// contact when it handles the leader's messages instead.
+fn record_contact_as_leader(contact: &QuorumContactTracker, sample: &MetricsSample) {
     if !sample.is_up_to_date_leader {
         return;
     }
@@ -112,9 +104,8 @@ fn record_contact_as_leader(
     if sample.view.is_only_voter() {
         // This node alone is a quorum.
         contact.record_confirmed(Duration::ZERO);
-    } else if let Some(millis) = sample.millis_since_quorum_ack {
-        let ago = Duration::from_millis(millis) + received_at.elapsed();
-        contact.record_quorum_response(ago);
+    } else if let Some(acknowledged) = sample.last_quorum_acked {
+        contact.record_quorum_response(acknowledged.elapsed());
     }
 }
 
@@ -123,7 +114,7 @@ fn record_contact_as_leader(
 /// A new leader doesn't know which of those entries are committed until it commits an entry itself.
 /// After a power cut, its state may therefore be older than the state that it has served before.
 /// Such a leader must not count as being in contact with a quorum, which would let it serve reads.
-fn is_up_to_date_leader(metrics: &RaftMetrics<NodeId, Member>) -> bool {
+fn is_up_to_date_leader(metrics: &RaftMetrics<TypeConfig>) -> bool {
     let has_applied_all = |applied: LogId| {
         let is_own_entry = applied.leader_id == metrics.vote.leader_id;
         // A new leader appends one blank entry. If that is the only unapplied entry, all entries of

@@ -6,11 +6,13 @@
 //!
 //! ```text
 //! level 0       `super::codec`, version 1: the command
-//! from 1 on     version 2: the required level and release ‖ the ids of the requests ‖ their operations
-//! ```
+//! from 1 on     version 2: the required level and release ‖ the ids of the requests ‖ their
+//! operations ```
 //!
 //! With this layout, every release from feature level 1 on can report which release a newer command
 //! requires, and can store and forward a command that it can't apply.
+
+use std::fmt;
 
 use keswick_crypto::at_rest::Epoch;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -31,6 +33,13 @@ pub enum LoggedCommand {
     Known(Command),
     /// A command that only a newer release can apply.
     Newer(NewerCommand),
+}
+
+/// Shows no content, because openraft displays commands in its log messages.
+impl fmt::Display for LoggedCommand {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a command")
+    }
 }
 
 /// A command that only a newer release can apply.

@@ -1,4 +1,4 @@
-//! Storage errors and their conversion to the errors of openraft.
+//! Errors of the storage.
 
 use std::error::Error;
 use std::io;
@@ -10,10 +10,8 @@ use keswick_base::version::VERSION;
 use keswick_state_machine::MinimumRelease;
 use keswick_state_machine::codec::{CodecError, DecodeErrorCause};
 use keswick_state_machine::image::ImageError;
-use openraft::{AnyError, StorageIOError};
 
 use crate::dir::{DirError, RECOVERY_ADVICE};
-use crate::types::StorageError;
 
 /// Advice in error messages about a corrupted database, for a node that has the only copy of the
 /// keys.
@@ -266,33 +264,6 @@ impl DbError {
         move |source| Self::Codec {
             what,
             source: Arc::new(source),
-        }
-    }
-}
-
-/// Operation that Raft was performing when the storage failed.
-#[derive(Clone, Copy)]
-pub(crate) enum RaftOperation {
-    ReadLog,
-    WriteLog,
-    WriteVote,
-    WriteState,
-    WriteSnapshot,
-}
-
-impl RaftOperation {
-    /// Returns a function that converts a `DbError` into openraft's error for this operation.
-    pub(crate) fn error_mapper(self) -> impl FnOnce(DbError) -> StorageError {
-        move |error| {
-            let source = AnyError::new(&error);
-            let failure = match self {
-                Self::ReadLog => StorageIOError::read_logs(source),
-                Self::WriteLog => StorageIOError::write_logs(source),
-                Self::WriteVote => StorageIOError::write_vote(source),
-                Self::WriteState => StorageIOError::write_state_machine(source),
-                Self::WriteSnapshot => StorageIOError::write_snapshot(None, source),
-            };
-            failure.into()
         }
     }
 }

@@ -163,7 +163,6 @@ impl Storage {
         let _ = handle.measure_free_space();
 
         let log = LogStore::new(LogStoreParts {
-            node_id,
             write_delay: handle.write_delay.clone(),
             disk,
             witness,

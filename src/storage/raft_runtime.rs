@@ -1,26 +1,15 @@
-//! The runtime that openraft uses: tokio, with longer timeouts, and with tasks whose panics stop
-//! the server.
-//!
-//! openraft 0.9 cancels a call with log entries after one heartbeat interval, and a request for a
-//! vote within the leader's lease. Over a slow link, or with a slow disk, no call would ever
-//! complete. Neither limit can be configured without also delaying heartbeats and elections, so
-//! this runtime extends them.
+//! The runtime that openraft uses: tokio, with tasks whose panics stop the server.
 
 use std::time::Duration;
 
-use keswick_base::limits::RAFT_CALL_TIMEOUT;
 use keswick_base::tasks::supervision::supervise_future;
-use openraft::{AsyncRuntime, TokioRuntime};
+use openraft::AsyncRuntime;
+use openraft_rt_tokio::TokioRuntime;
 
-/// Minimum duration of a timeout. It exceeds [`RAFT_CALL_TIMEOUT`], so that the transport's own
-/// timeout fires first.
-const TIMEOUT_MIN: Duration = RAFT_CALL_TIMEOUT.saturating_add(Duration::from_millis(100));
-
-/// Implements openraft's runtime like [`TokioRuntime`], except that [`AsyncRuntime::timeout`] lasts
-/// at least as long as a Raft call, and that a panic in a task stops the server.
-/// [`AsyncRuntime::timeout_at`] keeps its deadline.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct RaftRuntime;
+/// Implements openraft's runtime like [`TokioRuntime`], except that a panic in a task stops the
+/// server.
+#[derive(Debug)]
+pub struct RaftRuntime(TokioRuntime);
 
 impl AsyncRuntime for RaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -30,23 +19,10 @@ impl AsyncRuntime for RaftRuntime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type OneshotSender<T: Send> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
-    type OneshotReceiver<T: Send> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
-
-    fn timeout<R, F: Future<Output = R> + Send>(
-        duration: Duration,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(TIMEOUT_MIN), future)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + Send>(
-        deadline: Self::Instant,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
-    }
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -54,6 +30,28 @@ impl AsyncRuntime for RaftRuntime {
         T::Output: Send + 'static,
     {
         TokioRuntime::spawn(supervise_future(future))
+    }
+
+    fn new(threads: usize) -> Self {
+        Self(TokioRuntime::new(threads))
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        self.0.block_on(future)
+    }
+
+    fn timeout<R, F: Future<Output = R> + Send>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout(duration, future)
+    }
+
+    fn timeout_at<R, F: Future<Output = R> + Send>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout_at(deadline, future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -70,9 +68,5 @@ impl AsyncRuntime for RaftRuntime {
 
     fn thread_rng() -> Self::ThreadLocalRng {
         TokioRuntime::thread_rng()
-    }
-
-    fn oneshot<T: Send>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
-        TokioRuntime::oneshot()
     }
 }

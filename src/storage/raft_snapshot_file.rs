@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! magic "kes-snap" ‖ version (1) ‖ length of the metadata (4, big endian)
-//! ‖ metadata: `state_machine::codec` of openraft's `SnapshotMeta` ‖ SHA-256 of all before
+//! ‖ metadata: `state_machine::codec` of the last log ID, the membership and the snapshot's name
+//! ‖ SHA-256 of all before
 //! ‖ image of the state (`state_machine::image`), which ends with a digest of its own
 //! ```
 //!
@@ -21,7 +22,7 @@ use keswick_state_machine::{State, codec, image};
 use sha2::{Digest, Sha256};
 
 use crate::error::DbError;
-use crate::types::SnapshotMeta;
+use crate::types::{LOWEST_LOG_ID, LogId, SnapshotMeta, next_index};
 
 /// Bytes to write to a Raft snapshot between fsyncs. One large fsync at the end would stall the
 /// Raft log's fsyncs, which share the file system journal.
@@ -272,9 +273,19 @@ impl Read for Reader<'_> {
     }
 }
 
+/// Returns the name of the Raft snapshot that ends with the entry `last`. Names sort by log index.
+pub fn snapshot_name(last: Option<LogId>) -> String {
+    let leader = last.unwrap_or(LOWEST_LOG_ID).leader_id;
+    let next = next_index(last);
+    format!("{next:020}-{}-{:016x}", leader.term, leader.node_id)
+}
+
 /// Encodes the snapshot header, which precedes the serialized state.
 fn encode_header(meta: &SnapshotMeta) -> Result<Vec<u8>, DbError> {
-    let meta = codec::encode(meta).map_err(DbError::codec("the description of a snapshot"))?;
+    // openraft's own encoding of `meta` has the same fields, but leaves the name empty.
+    let name = snapshot_name(meta.last_log_id);
+    let meta = codec::encode(&(meta.last_log_id, &meta.last_membership, name))
+        .map_err(DbError::codec("the description of a snapshot"))?;
     let length = u32::try_from(meta.len())
         .ok()
         .filter(|_| meta.len() <= SNAPSHOT_META_BYTES_MAX)

@@ -1,15 +1,15 @@
 //! A mock second voter for tests that run Raft without a network.
 
-use openraft::error::{Fatal, Infallible, RPCError, RaftError, ReplicationClosed, StreamingError};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use tokio::sync::watch;
 
-use crate::{Member, NodeId, Snapshot, TypeConfig, Vote};
+use crate::{Member, NodeId, RaftSnapshotFile, Snapshot, TypeConfig, Vote};
 
-type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
+type Failure = RPCError<TypeConfig>;
 
 /// Mock voter that grants every vote and acknowledges heartbeats immediately.
 #[derive(Clone)]
@@ -34,13 +34,15 @@ impl RaftNetworkFactory<TypeConfig> for FakeVoter {
     }
 }
 
-impl RaftNetwork<TypeConfig> for FakeVoter {
+impl RaftNetworkV2<TypeConfig> for FakeVoter {
+    type SnapshotData = RaftSnapshotFile;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        let is_heartbeat = request.entries.is_empty() && request.prev_log_id.is_none();
+    ) -> Result<AppendResult<TypeConfig>, Failure> {
+        let is_heartbeat = request.entries.is_empty();
         if !is_heartbeat
             && self
                 .accepts_entries
@@ -51,14 +53,14 @@ impl RaftNetwork<TypeConfig> for FakeVoter {
             // The test has ended.
             std::future::pending::<()>().await;
         }
-        Ok(AppendEntriesResponse::Success)
+        Ok(Ok(request.last_log_id()))
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<NodeId>,
+        request: VoteRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<NodeId>, Failure> {
+    ) -> Result<VoteResponse<TypeConfig>, Failure> {
         Ok(VoteResponse::new(request.vote, request.last_log_id, true))
     }
 
@@ -68,7 +70,7 @@ impl RaftNetwork<TypeConfig> for FakeVoter {
         _snapshot: Snapshot,
         _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         std::future::pending().await
     }
 }

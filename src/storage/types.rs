@@ -1,5 +1,6 @@
 //! The types that identify nodes, members and log entries, mostly as short aliases for openraft's.
 
+use openraft::Membership;
 use serde::{Deserialize, Serialize};
 
 /// ID of a node. Generated at the first use of its data directory (`storage::dir`), never 0, and
@@ -17,20 +18,29 @@ pub struct Member {
     pub api_address: String,
 }
 
+/// A term, and the node that leads or campaigns in it.
+pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
+
 /// ID of a log entry: its leader and its index.
-pub type LogId = openraft::LogId<NodeId>;
+pub type LogId = openraft::LogId<LeaderId>;
 
 /// A node's vote: the term and the candidate.
-pub type Vote = openraft::Vote<NodeId>;
+pub type Vote = openraft::Vote<LeaderId>;
 
 /// The membership, with the ID of the entry that set it.
-pub type StoredMembership = openraft::StoredMembership<NodeId, Member>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership<NodeId, Member>>;
 
 /// Metadata of a Raft snapshot: its last entry and the membership at that entry.
-pub type SnapshotMeta = openraft::SnapshotMeta<NodeId, Member>;
+pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership<NodeId, Member>>;
 
-/// A storage error, which stops Raft.
-pub type StorageError = openraft::StorageError<NodeId>;
+/// The lowest log ID, which also stands for a missing entry in messages.
+pub const LOWEST_LOG_ID: LogId = new_log_id(0, 0, 0);
+
+/// Returns the ID of the entry at `index` that the leader `node_id` has written in `term`.
+pub const fn new_log_id(term: u64, node_id: NodeId, index: u64) -> LogId {
+    let leader_id = LeaderId { term, node_id };
+    LogId { leader_id, index }
+}
 
 /// Returns the index after `log_id`, or 0 for `None`.
 pub fn next_index(log_id: Option<LogId>) -> u64 {

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use keswick_state_machine::State;
-use keswick_storage::{DiskHooks, Entry, LogId, NoopDiskHooks, Storage, StorageError, Vote};
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use keswick_storage::{DiskHooks, Entry, LogId, NoopDiskHooks, Storage, Vote};
+use openraft::storage::RaftLogStorage;
 use openraft::{RaftLogReader, StorageHelper};
 
 use super::Failure;
@@ -62,8 +62,8 @@ impl ExpectedLogStates {
 
     /// Builds the reference from the log of an intact data directory.
     pub(super) async fn of(path: &Path) -> Result<Self, Failure> {
-        let mut storage = Storage::open(path, Arc::new(NoopDiskHooks))?;
-        let log = storage.log.try_get_log_entries(..).await?;
+        let storage = Storage::open(path, Arc::new(NoopDiskHooks))?;
+        let log = storage.log.reader().try_get_log_entries(..).await?;
         storage.handle.close().await?;
         match log.first() {
             Some(first) if first.log_id.index == 0 => Ok(Self::new(log)),
@@ -110,8 +110,8 @@ async fn check_open(
     acknowledged: &AcknowledgedState,
     reference: &ExpectedLogStates,
 ) -> Result<(), String> {
-    let text = |error: StorageError| error.to_string();
-    let vote = storage.log.read_vote().await.map_err(text)?;
+    let text = |error: std::io::Error| error.to_string();
+    let vote = storage.log.reader().read_vote().await.map_err(text)?;
     if acknowledged.vote_term > 0 && vote < Some(Vote::new(acknowledged.vote_term, 0)) {
         return Err(format!(
             "the vote of term {} is lost: {vote:?}",
@@ -137,7 +137,12 @@ async fn check_open(
         ));
     }
 
-    let entries = storage.log.try_get_log_entries(..).await.map_err(text)?;
+    let entries = storage
+        .log
+        .reader()
+        .try_get_log_entries(..)
+        .await
+        .map_err(text)?;
     for entry in &entries {
         let index = usize::try_from(entry.log_id.index).unwrap_or(usize::MAX);
         let expected = reference.log.get(index);
@@ -149,9 +154,10 @@ async fn check_open(
 
     // Start up as Raft does, which reapplies the entries that are known to be committed.
     StorageHelper::new(&mut storage.log, &mut storage.state)
+        .with_id(storage.handle.node_id())
         .get_initial_state()
         .await
-        .map_err(text)?;
+        .map_err(|error| error.to_string())?;
     apply_acknowledged(storage, acknowledged, &entries).await?;
 
     let applied = storage.handle.applied().load_full();
@@ -195,8 +201,7 @@ async fn apply_acknowledged(
     let rest: Vec<Entry> = entries.iter().filter(is_due).cloned().collect();
     storage
         .state
-        .apply(rest)
+        .apply_all(rest)
         .await
-        .map(drop)
         .map_err(|error| error.to_string())
 }

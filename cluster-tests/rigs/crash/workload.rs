@@ -12,9 +12,9 @@ use keswick_crypto::at_rest::ClusterId;
 use keswick_state_machine::{
     Command, KeyKind, KeyRecord, LoggedCommand, Op, Proposal, RootKeyInfo, SealedVersion,
 };
-use keswick_storage::{Entry, LogId, NoopDiskHooks, Storage, TypeConfig, Vote};
+use keswick_storage::{Entry, LogId, NoopDiskHooks, Storage, Vote, new_log_id};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt as _, RaftStateMachine};
-use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder};
+use openraft::{EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder};
 
 use super::Failure;
 
@@ -32,7 +32,7 @@ const TERM_ENTRIES: u64 = 30;
 const LARGE_CHANGE_INDEX: u64 = 1380;
 
 fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, 1), index)
+    new_log_id(term, 1, index)
 }
 
 /// Returns the entry at `index`. The first two set the membership and found the cluster; the rest create or delete
@@ -63,7 +63,10 @@ pub(super) fn entry(term: u64, index: u64) -> Entry {
     };
 
     let payload = match op {
-        None => EntryPayload::Membership(Membership::new(vec![BTreeSet::from([1, 2, 3])], ())),
+        None => EntryPayload::Membership(Membership::new_with_defaults(
+            vec![BTreeSet::from([1, 2, 3])],
+            [],
+        )),
         Some(op) => {
             let request_id = u128::from(index) << 64 | u128::from(term);
             let proposals = vec![Proposal { request_id, op }];
@@ -222,7 +225,7 @@ impl Workload {
             self.storage.log.blocking_append(some.clone()).await?;
             self.acknowledge_last_entry(last)?;
             self.storage.log.save_committed(Some(last)).await?;
-            self.storage.state.apply(some).await?;
+            self.storage.state.apply_all(some).await?;
             self.acknowledge(&format!("applied {}", last.index))?;
 
             // Let the write of the new table end before the next entry syncs the database.
@@ -249,7 +252,7 @@ impl Workload {
             self.storage.log.blocking_append(never).await?;
             // From here on, the uncommitted entries may be lost.
             self.acknowledge_last_entry(last)?;
-            self.storage.log.truncate(log_id(term, start)).await?;
+            self.storage.log.truncate_after(Some(last)).await?;
             self.write_until(start + 5).await?;
         }
         Ok(())
@@ -283,8 +286,8 @@ impl Workload {
         let log = &mut self.storage.log;
         let applied = self.storage.handle.applied().load().last_applied;
         let start = applied.map_or(0, |applied| applied.index + 1);
-        let rest = log.try_get_log_entries(start..).await?;
-        self.storage.state.apply(rest).await?;
+        let rest = log.reader().try_get_log_entries(start..).await?;
+        self.storage.state.apply_all(rest).await?;
         Ok(())
     }
 
@@ -298,7 +301,7 @@ impl Workload {
             .collect();
         let last = log.last().map(|entry| entry.log_id).ok_or("an empty log")?;
         leader.log.blocking_append(log.clone()).await?;
-        leader.state.apply(log).await?;
+        leader.state.apply_all(log).await?;
 
         let mut builder = leader.state.get_snapshot_builder().await;
         let snapshot = builder.build_snapshot().await?;
@@ -318,7 +321,7 @@ impl Workload {
         received.verify(&snapshot.meta)?;
         self.storage
             .state
-            .install_snapshot(&snapshot.meta, Box::new(received))
+            .install_snapshot(&snapshot.meta, received)
             .await?;
         self.storage.log.purge(last).await?;
 
@@ -332,7 +335,7 @@ impl Workload {
 /// Returns the command of an entry, or `None` for other kinds of entries.
 pub(super) fn command(entry: &Entry) -> Option<&Command> {
     match &entry.payload {
-        EntryPayload::<TypeConfig>::Normal(LoggedCommand::Known(command)) => Some(command),
+        EntryPayload::Normal(LoggedCommand::Known(command)) => Some(command),
         _ => None,
     }
 }

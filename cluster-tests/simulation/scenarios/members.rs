@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use openraft::async_runtime::WatchReceiver as _;
+
 use super::{
     STEP_LIMIT, copy_disk, leader_and_term, old_disk, quiesce, recover, remove_replaced_database,
 };
@@ -89,7 +91,7 @@ pub(super) fn interrupt(
                     .local()
                     .consensus()
                     .metrics()
-                    .borrow()
+                    .borrow_watched()
                     .membership_config
                     .log_id()
             })

@@ -6,6 +6,7 @@ use keswick_base::name::KeyName;
 use keswick_base::phase::Phase;
 use keswick_keystore::{KeyStore as _, StoreError};
 use keswick_storage::{LogId, NodeId};
+use openraft::async_runtime::WatchReceiver as _;
 
 use super::members::{interrupt, restart_some};
 use super::takeover_steps::{prepare, start};
@@ -215,7 +216,7 @@ fn logs_of_second_site(cluster: &Cluster) -> Vec<(Option<LogId>, usize)> {
         .map(|node| {
             let server = cluster.nodes[node].server().expect("a running node");
             let metrics = server.raft.local().consensus().data_metrics();
-            (metrics.borrow().last_log, node)
+            (metrics.borrow_watched().last_log, node)
         })
         .collect::<Vec<_>>();
     logs.sort_by(|one, other| other.cmp(one));

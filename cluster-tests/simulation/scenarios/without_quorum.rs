@@ -12,8 +12,8 @@ use crate::node::name_of;
 use crate::operator::{Operator, expect_service, repeat};
 use crate::report::{count, fail};
 use crate::trace;
-use crate::world::network;
 use crate::world::timeline::{SECOND, now};
+use crate::world::{disk, network};
 
 const ESSENTIAL: &str = "essential";
 const DELETED: &str = "deleted-before-the-outage";
@@ -48,6 +48,8 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, isolated: usize, 
     // Let the applied state reach the disk.
     cluster.run_for(6 * SECOND);
 
+    // The other nodes commit the deletion long before this node's disk has it.
+    disk::with(isolated, |disk| disk.faults.slow_fsync = Some(200..300));
     let deleted = cluster.call(isolated, STEP_LIMIT, async |server| {
         server.store.delete(key(DELETED)).await
     });
@@ -55,6 +57,7 @@ pub(super) fn play(cluster: &mut Cluster, operator: &Operator, isolated: usize, 
         cluster.cut_power(node, NEVER);
     }
 
+    disk::with(isolated, |disk| disk.faults.slow_fsync = None);
     network::partition(|from, to| from == isolated || to == isolated);
     cluster.nodes[isolated].starts_at = now();
     cluster.run_for(10 * SECOND);

@@ -97,7 +97,7 @@ impl Policy {
             .iter()
             .filter(|rule| rule.matches_ignoring_case(path.as_bytes(), name_at))
             .filter_map(|rule| {
-                let start = rule.as_str().strip_suffix('*').unwrap_or(rule.as_str());
+                let start = rule.as_str().trim_suffix('*');
                 Some([start, path.get(start.len()..)?].concat())
             });
         spellings.any(|spelling| self.allows(spelling))

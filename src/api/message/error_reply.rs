@@ -246,6 +246,7 @@ fn membership_error(error: &MembershipError) -> (u16, Cow<'static, str>) {
         MembershipError::Cluster(_) | MembershipError::Unreachable(_) => 503,
         MembershipError::NoSuchMember(_) => 404,
         MembershipError::Conflict(_) => 409,
+        MembershipError::Begun(error) => return membership_error(error),
     };
     (status, error.to_string().into())
 }

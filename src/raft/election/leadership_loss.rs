@@ -1,15 +1,32 @@
-//! Detects when this node stops being the leader. openraft doesn't always notify callers that wait
-//! for an operation of the former leader.
+//! Waits for the start and the end of this node's leadership.
 
-use keswick_storage::{Member, NodeId};
+use keswick_storage::{LogId, TypeConfig};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{RaftMetrics, ServerState};
-use tokio::sync::watch;
+
+/// Receiver of openraft's metrics.
+type Metrics = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
+
+/// Waits until a new leader has committed the blank entry with which its term begins. Until then,
+/// openraft may refuse proposals and membership changes. Also returns if this node is not the
+/// leader, or Raft stops.
+pub(crate) async fn until_leadership_confirmed(mut metrics: Metrics) {
+    let is_waiting = |metrics: &RaftMetrics<TypeConfig>| {
+        let is_own = |entry: LogId| {
+            entry.leader_id.term == metrics.current_term && entry.leader_id.node_id == metrics.id
+        };
+        metrics.state == ServerState::Leader && !metrics.local_committed.is_some_and(is_own)
+    };
+    while is_waiting(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {}
+}
 
 /// Waits until this node is no longer the leader. If it is a candidate, waits until it loses the
 /// election or the resulting leadership ends. Also returns when Raft stops.
-pub(crate) async fn until_leadership_lost(
-    mut metrics: watch::Receiver<RaftMetrics<NodeId, Member>>,
-) {
+///
+/// openraft responds to a change of a former leader only once another leader has reached this node.
+/// Without a quorum, the client must not wait for that.
+pub(crate) async fn until_leadership_lost(mut metrics: Metrics) {
     let initial_term = metrics.borrow_and_update().current_term;
     let mut leader_term = None;
     loop {
@@ -34,6 +51,8 @@ pub(crate) async fn until_leadership_lost(
 #[cfg(test)]
 mod tests {
     use openraft::ServerState::{Candidate, Follower, Leader};
+    use openraft::WatchSender as _;
+    use openraft::type_config::TypeConfigExt as _;
     use tokio::time::{Duration, timeout};
 
     use super::*;
@@ -49,13 +68,13 @@ mod tests {
             current_term,
             ..RaftMetrics::new_initial(1)
         };
-        let (sender, receiver) = watch::channel(metrics(initial));
+        let (sender, receiver) = TypeConfig::watch_channel(metrics(initial));
         let loss = until_leadership_lost(receiver);
         tokio::pin!(loss);
         for update in updates {
             let early = timeout(Duration::from_millis(1), &mut loss).await;
             assert!(early.is_err(), "before {update:?}");
-            sender.send_replace(metrics(*update));
+            sender.send(metrics(*update)).expect("a receiver");
         }
         timeout(Duration::from_millis(1), loss).await.is_ok()
     }

@@ -133,8 +133,9 @@ pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &M
 
     elections.local.raft.runtime_config().heartbeat(false);
     if !release_voters(elections, transferee).await {
-        // The voters won't vote for another node until this leader's lease has expired.
-        tokio::time::sleep(elections.local.settings.old_leader_lease() + LEASE_MARGIN).await;
+        // The voters won't vote for another node until this leader's lease has expired. Wait for
+        // two leases, because its last messages may still be in flight.
+        tokio::time::sleep(elections.local.settings.election_timeout + LEASE_MARGIN).await;
     }
 
     let trigger =
@@ -162,8 +163,7 @@ async fn until_caught_up(elections: &Elections, transferee: &MemberView) {
 }
 
 /// Asks the other voters to forget their leader, so that they can vote immediately. If `transferee`
-/// and a majority have done so, this node steps down. Returns whether it has stepped down. Older
-/// releases don't support the request.
+/// and a majority have done so, this node steps down. Returns whether it has stepped down.
 async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool {
     let view = elections.local.view();
     let calls = view

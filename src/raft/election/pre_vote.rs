@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use keswick_storage::{LogId, Member, NodeId};
+use keswick_storage::{LogId, Member, NodeId, TypeConfig};
 use openraft::RaftMetrics;
 use tokio::time::Instant;
 
@@ -49,7 +49,7 @@ pub(crate) struct Electorate {
 
 impl Electorate {
     /// Returns the current voters, or `None` if this node is not a voter.
-    pub(crate) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Option<Self> {
+    pub(crate) fn new(metrics: &RaftMetrics<TypeConfig>) -> Option<Self> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let others = voters

@@ -9,7 +9,7 @@ use keswick_state_machine::{KeyLocation, MinimumRelease};
 use keswick_storage::{LogId, Member, NodeId};
 use openraft::ChangeMembers;
 
-use crate::election::leadership_loss::until_leadership_lost;
+use crate::election::leadership_loss::{until_leadership_confirmed, until_leadership_lost};
 use crate::error::{ClusterError, MembershipError};
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::membership::Membership;
@@ -213,10 +213,11 @@ impl Membership {
     /// Adds the node `id` as a learner, and waits until it has caught up. Returns the ID of the log
     /// entry that has added it.
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
-        self.check_own_membership()?;
-
-        // The last argument makes openraft wait until the learner has caught up.
-        let addition = self.local.raft.add_learner(id, member, true);
+        let addition = async {
+            until_leadership_confirmed(self.local.raft.metrics()).await;
+            // The last argument makes openraft wait until the learner has caught up.
+            self.local.raft.add_learner(id, member, true).await
+        };
         let result = tokio::select! {
             biased;
             result = tokio::time::timeout(MEMBERSHIP_TIMEOUT, addition) => result,

@@ -25,7 +25,8 @@ use keswick_base::effects::record_write;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId};
-use openraft::error::{InitializeError, RaftError};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{InitializeError, RaftError};
 use tokio::time::Instant;
 
 use self::wait_reason::{BootstrapWaitReason, UnreachableFounder, WaitRounds};
@@ -172,7 +173,8 @@ async fn is_initialized(raft: &Raft) -> Result<bool, ClusterError> {
 /// added this one.
 async fn until_changed(raft: &Raft, at_most: Duration) {
     let mut metrics = raft.metrics();
-    metrics.mark_unchanged();
+    // Mark the current metrics as seen.
+    drop(metrics.borrow_and_update());
     let _ = tokio::time::timeout(at_most, metrics.changed()).await;
 }
 

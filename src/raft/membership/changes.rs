@@ -1,8 +1,8 @@
 //! Writes membership changes to the log, one at a time. The leader makes all of these changes:
 //! `super::admission`, `super::removal` and `super::roles` decide on them.
 //!
-//! Raft changes the voters in two steps: first to a joint configuration, which needs majorities of
-//! both the old and the new voters, and then to the new voters alone. Without a majority of the new
+//! The voters change in two steps: first to a joint configuration, which needs majorities of both
+//! the old and the new voters, and then to the new voters alone. Without a majority of the new
 //! voters, a change can be neither completed nor undone. The leader therefore queries the new
 //! voters before it writes anything (`super::majority`).
 
@@ -11,14 +11,17 @@ use std::sync::Arc;
 
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_base::tasks::task;
-use keswick_storage::{LogId, Member, NodeId};
-use openraft::ChangeMembers;
-use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
+use keswick_storage::{LogId, Member, NodeId, TypeConfig};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::membership::{RaftMembership as _, RaftMembershipEdit as _};
+use openraft::{ChangeMembers, EntryPayload, Precondition};
 use tokio::sync::OwnedMutexGuard;
 
-use crate::election::leadership_loss::until_leadership_lost;
+use crate::election::leadership_loss::{until_leadership_confirmed, until_leadership_lost};
 use crate::error::{ClusterError, MembershipError};
 use crate::limits::PROPOSE_TIMEOUT;
+use crate::local_node::Raft;
 use crate::membership::Membership;
 use crate::membership::writes::as_write;
 use crate::view::MemberView;
@@ -37,7 +40,7 @@ impl Membership {
     /// Returns the IDs of the voters. During a membership change, returns the new voters.
     pub(super) fn voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.local.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         metrics
             .membership_config
             .membership()
@@ -56,9 +59,8 @@ impl Membership {
 
     /// Takes the lock for membership changes, waiting for this node's previous change to finish.
     ///
-    /// Returns `NotLeader` if an unfinished change removes this node. The first step of another
-    /// change would complete that removal, and its second step would then fail an assertion in
-    /// openraft.
+    /// Returns `NotLeader` if an unfinished change removes this node. Another change would
+    /// complete that removal without a transfer of leadership (see `super::leader_removal`).
     pub(super) async fn lock_membership(&self) -> Result<MembershipGuard, MembershipError> {
         let guard = Arc::clone(&self.change_lock).lock_owned();
         match tokio::time::timeout(PROPOSE_TIMEOUT, guard).await {
@@ -70,19 +72,6 @@ impl Membership {
         }
     }
 
-    /// Returns `NotLeader` if this node has removed itself. It leads until openraft's next tick,
-    /// and a membership change before that tick fails an assertion in openraft.
-    pub(super) fn check_own_membership(&self) -> Result<(), ClusterError> {
-        let metrics = self.local.raft.metrics();
-        let metrics = metrics.borrow();
-        metrics
-            .membership_config
-            .membership()
-            .get_node(&metrics.id)
-            .map(drop)
-            .ok_or(ClusterError::NotLeader)
-    }
-
     /// Writes `change` to the log, and waits until it is committed. Holds `guard` until then.
     pub(crate) async fn change(
         &self,
@@ -90,8 +79,6 @@ impl Membership {
         change: ChangeMembers<NodeId, Member>,
         former_voters: FormerVoters,
     ) -> Result<LogId, MembershipError> {
-        self.check_own_membership()?;
-
         let keeps_removed = former_voters == FormerVoters::BecomeLearners;
         let raft = self.local.raft.clone();
         // Spawn a task, so that the change completes even if the caller is cancelled. A
@@ -99,6 +86,7 @@ impl Membership {
         // new voters.
         let change_task = task::spawn(async move {
             let _guard = guard;
+            until_leadership_confirmed(raft.metrics()).await;
             let leadership_lost = async {
                 until_leadership_lost(raft.metrics()).await;
                 // A leader that removes itself also loses leadership, so give the change time to
@@ -107,9 +95,7 @@ impl Membership {
             };
             tokio::select! {
                 biased;
-                result = raft.change_membership(change, keeps_removed) => {
-                    result.map_err(membership_error)
-                }
+                result = write_change(&raft, change, keeps_removed) => result,
                 () = leadership_lost => Err(ClusterError::TimedOut.into()),
             }
         });
@@ -117,9 +103,12 @@ impl Membership {
         // `as_write` records the change as a write of the current request, unless it is refused.
         as_write(async {
             match tokio::time::timeout(MEMBERSHIP_TIMEOUT, change_task).await {
-                Ok(Ok(result)) => result.map(|response| response.log_id),
+                Ok(Ok(result)) => result,
                 Ok(Err(aborted)) => Err(ClusterError::task_failed(aborted).into()),
-                Err(_elapsed) => Err(self.change_timeout_error("this membership change").await),
+                Err(_elapsed) => Err(self
+                    .change_timeout_error("this membership change")
+                    .await
+                    .begun()),
             }
         })
         .await
@@ -140,15 +129,59 @@ impl Membership {
     }
 }
 
+/// Writes `change`, after a joint configuration if it changes the voters.
+///
+/// openraft would remove one voter in one step. That voter would then vanish from this node's
+/// status before the change is committed, although it could still form a majority of the old
+/// voters.
+async fn write_change(
+    raft: &Raft,
+    change: ChangeMembers<NodeId, Member>,
+    keeps_removed: bool,
+) -> Result<LogId, MembershipError> {
+    let current = raft
+        .with_raft_state(|state| Arc::clone(state.membership_state.effective()))
+        .await
+        .map_err(ClusterError::raft_stopped)?;
+    let members = current.membership();
+
+    // Ignore the error of an invalid change, because `change_membership` reports it.
+    let goal = change.clone().apply(members, keeps_removed).ok();
+    let joint = goal
+        .filter(|goal| goal.get_joint_config().last() != members.get_joint_config().last())
+        .map(|goal| members.joint_with(&goal));
+    let has_two_steps = joint.is_some();
+    if let Some(joint) = joint {
+        let is_unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: *current.log_id(),
+        };
+        raft.append_membership(joint, EntryPayload::Blank, [is_unchanged])
+            .await
+            .map_err(membership_error)?;
+    }
+
+    match raft.change_membership(change, keeps_removed).await {
+        Ok(response) => Ok(response.log_id),
+        Err(error) if has_two_steps => Err(membership_error(error).begun()),
+        Err(error) => Err(membership_error(error)),
+    }
+}
+
 pub(super) fn membership_error(
-    error: RaftError<NodeId, ClientWriteError<NodeId, Member>>,
+    error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
 ) -> MembershipError {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ClusterError::NotLeader.into(),
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
             ChangeMembershipError::EmptyMembership(_) => last_voter_error(),
+            ChangeMembershipError::UncommittedLeaderLog(_) => ClusterError::NotLeader.into(),
             other => MembershipError::Conflict(other.to_string()),
         },
+        // Each of these means that the leader has changed, and leaves the result unknown.
+        RaftError::APIError(
+            ClientWriteError::ForwardToLeader(_)
+            | ClientWriteError::LogEntryDiscarded(_)
+            | ClientWriteError::PreconditionFailed(_),
+        ) => ClusterError::NotLeader.into(),
         RaftError::Fatal(error) => ClusterError::raft_stopped(error).into(),
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use keswick_storage::NodeId;
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::MembershipError;
@@ -77,7 +78,7 @@ async fn complete_change(
 /// `None`.
 fn joint_config_target(raft: &Raft) -> Option<BTreeSet<NodeId>> {
     let metrics = raft.metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let members = &metrics.membership_config;
     let configs = members.membership().get_joint_config();
     let is_committed = *members.log_id() <= metrics.last_applied;
@@ -90,13 +91,14 @@ fn joint_config_target(raft: &Raft) -> Option<BTreeSet<NodeId>> {
 
 #[cfg(test)]
 mod tests {
+    use keswick_storage::new_log_id;
     use std::collections::BTreeMap;
     use std::time::Duration;
 
     use keswick_base::secret::Key256;
-    use keswick_storage::{Entry, LogId, Member, NoopDiskHooks, Storage};
+    use keswick_storage::{Entry, Member, NoopDiskHooks, Storage};
     use openraft::storage::RaftLogStorageExt as _;
-    use openraft::{CommittedLeaderId, EntryPayload, Membership};
+    use openraft::{EntryPayload, Membership};
     use tokio::runtime::Handle;
 
     use super::*;
@@ -124,8 +126,10 @@ mod tests {
         let voters = BTreeSet::from([id]);
         let nodes = BTreeMap::from([(id, Member::default())]);
         let entry = |index, configs| Entry {
-            log_id: LogId::new(CommittedLeaderId::new(0, 0), index),
-            payload: EntryPayload::Membership(Membership::new(configs, nodes.clone())),
+            log_id: new_log_id(0, 0, index),
+            payload: EntryPayload::Membership(
+                Membership::new(configs, nodes.clone()).expect("a membership"),
+            ),
         };
         let entries = [
             entry(0, vec![voters.clone()]),
@@ -150,7 +154,10 @@ mod tests {
         let raft = Raft::new(id, config, network, log, state)
             .await
             .expect("consensus");
-        raft.trigger().elect().await.expect("an election");
+        raft.trigger()
+            .elect(/* pre_vote */ false)
+            .await
+            .expect("an election");
         // The new leader's blank entry follows the two memberships.
         let blank_entry_index = 2;
         raft.wait(Some(TEST_TIMEOUT))

@@ -69,7 +69,10 @@ impl Membership {
             // Retry while the quorum is in doubt, or no leader is known because an election is in
             // progress. Return any other error.
             let is_transient = matches!(error, ClusterError::NoQuorum | ClusterError::TimedOut);
-            if !is_transient && self.local.view().leader.is_some() {
+            // The view can lag behind the end of this node's leadership.
+            let view = self.local.view();
+            let is_stepping_down = matches!(error, ClusterError::NotLeader) && view.is_leader();
+            if !is_transient && !is_stepping_down && view.leader.is_some() {
                 return Err(error.into());
             }
             if !retry::wait_if_retryable(&self.local.view, &error, deadline).await {
@@ -133,6 +136,7 @@ impl Membership {
              changed, not even the members. If the data directory is lost, see 'A lost majority' \
              in repair/recovery.md"
         ))
+        .begun()
     }
 
     /// Returns the comma-separated names of the other voters that don't respond. Empty if all

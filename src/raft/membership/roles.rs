@@ -131,7 +131,8 @@ impl Membership {
             Some((leader, _)) if leader == member.id => Ok(()),
             _ => Err(MembershipError::Unreachable(format!(
                 "'{name}' has not won the election; try again"
-            ))),
+            ))
+            .begun()),
         }
     }
 

@@ -7,23 +7,15 @@ use keswick_base::effects::Write;
 
 use crate::error::{MembershipError, is_refusal};
 
-/// Parts of the messages with which a leader reports a change that it has begun. Other nodes
-/// receive these errors only as text.
-const UNFINISHED_CHANGE_TEXTS: [&str; 4] = [
-    "this membership change is still in progress",
-    "Until then nothing can be changed",
-    "has not won the election",
-    ONLY_LEARNER_TEXT,
-];
-
-const ONLY_LEARNER_TEXT: &str = "the node has joined, but only as a learner";
-
 /// Prefixes the `error` of a promotion with a note that the node has already joined as a learner.
-pub(super) fn after_joining(mut error: MembershipError) -> MembershipError {
-    if let MembershipError::Conflict(text) | MembershipError::Unreachable(text) = &mut error {
-        *text = format!("{ONLY_LEARNER_TEXT}: {text}");
+pub(super) fn after_joining(error: MembershipError) -> MembershipError {
+    let noted = |text| format!("the node has joined, but only as a learner: {text}");
+    match error {
+        MembershipError::Conflict(text) => MembershipError::Conflict(noted(text)).begun(),
+        MembershipError::Unreachable(text) => MembershipError::Unreachable(noted(text)).begun(),
+        MembershipError::Begun(error) => after_joining(*error),
+        error => error,
     }
-    error
 }
 
 /// Runs a `step` that changes the membership here or at the leader, and records it as a write of
@@ -39,12 +31,10 @@ pub(super) async fn as_write<T>(
 
     let is_refused = result.as_ref().is_err_and(|error| match error {
         MembershipError::Cluster(error) => is_refusal(error),
-        MembershipError::NoSuchMember(_) => true,
-        MembershipError::Conflict(text) | MembershipError::Unreachable(text) => {
-            !UNFINISHED_CHANGE_TEXTS
-                .iter()
-                .any(|part| text.contains(part))
-        }
+        MembershipError::NoSuchMember(_)
+        | MembershipError::Conflict(_)
+        | MembershipError::Unreachable(_) => true,
+        MembershipError::Begun(_) => false,
     });
     if is_refused {
         write.settle(/* has_effect */ false);

@@ -16,10 +16,10 @@ use keswick_base::secret::Key256;
 use keswick_state_machine::level::OLDEST_SERVED_LEVEL;
 use keswick_state_machine::{Command, MemberRecord, Op, Outcome, Proposal, SiteChange, State};
 use keswick_storage::{
-    DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
+    DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageHandle, Vote, new_log_id,
 };
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
-use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader as _};
+use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use tokio::runtime::Handle;
 
 use crate::limits::DESCRIBE_TIMEOUT;
@@ -61,8 +61,8 @@ pub enum RecoveryError {
     Failed(Box<dyn std::error::Error + Send + Sync>),
 }
 
-impl From<StorageError> for RecoveryError {
-    fn from(error: StorageError) -> Self {
+impl From<std::io::Error> for RecoveryError {
+    fn from(error: std::io::Error) -> Self {
         Self::Failed(error.into())
     }
 }
@@ -331,8 +331,11 @@ pub async fn recover_node(
     let member = stored.member.clone();
 
     // In a new term, append a membership in which this node is the only voter.
-    let vote = log.read_vote().await?.unwrap_or_default();
-    let term = vote.leader_id.term.max(last.leader_id.term) + 1;
+    let vote = log.reader().read_vote().await?;
+    let term = vote
+        .map_or(0, |vote| vote.leader_id.term)
+        .max(last.leader_id.term)
+        + 1;
     log.save_vote(&Vote::new(term, node)).await?;
 
     let learners = stored
@@ -341,14 +344,16 @@ pub async fn recover_node(
         .filter(|(id, _, _)| survivors.includes(*id))
         .map(|(id, member, _)| (*id, member.clone()));
     let membership_entry = Entry {
-        log_id: LogId::new(CommittedLeaderId::new(term, node), last.index + 1),
-        payload: EntryPayload::Membership(Membership::new(
+        log_id: new_log_id(term, node, last.index + 1),
+        payload: EntryPayload::Membership(Membership::new_with_defaults(
             vec![BTreeSet::from([node])],
             learners.chain([(node, member)]).collect::<BTreeMap<_, _>>(),
         )),
     };
     let last_index = membership_entry.log_id.index;
-    log.blocking_append([membership_entry]).await?;
+    log.blocking_append([membership_entry])
+        .await
+        .map_err(recovery_error)?;
 
     // Run Raft without connections, so that it commits and applies the log.
     let network = Network::new(
@@ -390,7 +395,7 @@ fn recovery_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) ->
 async fn last_membership(
     log: &mut LogStore,
 ) -> Result<Option<Membership<NodeId, Member>>, RecoveryError> {
-    let mut reader = log.get_log_reader().await;
+    let mut reader = log.reader();
     let state = log.get_log_state().await?;
     let end = state.last_log_id.map_or(0, |last| last.index + 1);
     let mut next = state
@@ -431,7 +436,10 @@ async fn lead_and_exclude_others(
     survivors: &Survivors,
     last_index: u64,
 ) -> Result<(), RecoveryError> {
-    raft.trigger().elect().await.map_err(recovery_error)?;
+    raft.trigger()
+        .elect(/* pre_vote */ false)
+        .await
+        .map_err(recovery_error)?;
     // A new leader appends one blank entry, which commits all entries before it.
     raft.wait(Some(RECOVERY_TIMEOUT))
         .applied_index_at_least(Some(last_index + 1), "all log entries are applied")

@@ -24,16 +24,18 @@ use futures_util::future::{BoxFuture, Either};
 use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, MAILBOX_CAPACITY};
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_state_machine::{Command, Outcome, Proposal, Reply};
-use keswick_storage::{Member, NodeId, TypeConfig};
+use keswick_storage::{Member, NodeId};
 use keswick_telemetry::traces::context_of;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use crate::election::LogWriteLock;
-use crate::election::leadership_loss::until_leadership_lost;
+use crate::election::leadership_loss::{until_leadership_confirmed, until_leadership_lost};
 use crate::error::{ClusterError, ProposeError};
+use crate::local_node::Raft;
 use crate::messages::CommittedBatch;
 use crate::requests::messages::{Propose, Stop, are_revocations};
 use crate::stats::RaftStats;
@@ -52,8 +54,6 @@ const GATHER_AFTER: Duration = Duration::from_millis(3);
 
 /// Maximum number of proposals in one queue.
 const PROPOSALS_WAITING_MAX: usize = 8 << 10;
-
-type Raft = openraft::Raft<TypeConfig>;
 
 type ForwardFuture = BoxFuture<'static, Result<CommittedBatch, ProposeError>>;
 
@@ -423,7 +423,7 @@ async fn forward(
     call: ForwardFuture,
 ) -> Result<CommittedBatch, ProposeError> {
     let mut metrics = raft.metrics();
-    let leadership_lost = metrics.wait_for(|metrics| metrics.current_leader != Some(leader));
+    let leadership_lost = metrics.wait_until(|metrics| metrics.current_leader != Some(leader));
     tokio::select! {
         biased;
         result = call => result,
@@ -434,12 +434,11 @@ async fn forward(
 /// Appends `command` to this node's log, and waits until it is committed and applied. Fails with
 /// `NotLeader` if this node is not the leader, or loses leadership first.
 async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterError> {
+    until_leadership_confirmed(raft.metrics()).await;
     let leadership_lost = until_leadership_lost(raft.metrics());
     let result = tokio::select! {
         biased;
         result = raft.client_write(command.into()) => result,
-        // openraft never responds if a Raft snapshot has replaced the entry. Only the new leader
-        // knows the outcome.
         () = leadership_lost => return Err(ClusterError::NotLeader),
     };
 
@@ -451,13 +450,13 @@ async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterE
                 log_id: response.log_id,
             })
         }
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-            Err(ClusterError::NotLeader)
-        }
-        Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-            // Only membership changes can cause this error.
-            Err(ClusterError::proposal_failed(error))
-        }
+        // A discarded entry may still be committed. `NotLeader` leaves the result unknown, and
+        // causes a retry with the same request IDs.
+        Err(RaftError::APIError(
+            ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+        )) => Err(ClusterError::NotLeader),
+        // Only membership changes and preconditions can cause the other errors.
+        Err(RaftError::APIError(error)) => Err(ClusterError::proposal_failed(error)),
         Err(RaftError::Fatal(error)) => Err(ClusterError::raft_stopped(error)),
     }
 }

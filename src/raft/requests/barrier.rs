@@ -15,7 +15,8 @@ use keswick_base::cluster_error::LocalFailure;
 use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::tasks::task;
 use keswick_storage::{DbError, LogId, StorageHandle, WriteDelay};
-use openraft::error::{CheckIsLeaderError, RaftError};
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{LinearizerOption, ReadPolicy};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -39,15 +40,16 @@ pub(crate) fn leadership_rounds(
     QueryBatcher::start(runtime, move || {
         let raft = raft.clone();
         let timeout = read_index_timeout(&write_delay);
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
         async move {
-            match tokio::time::timeout(timeout, raft.get_read_log_id()).await {
-                Ok(Ok((read_log_id, _applied))) => Ok(read_log_id),
-                Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(_)))) => {
+            // openraft can't keep its own timeout while it waits for the disk.
+            match tokio::time::timeout(timeout, raft.get_read_linearizer(option)).await {
+                Ok(Ok(linearizer)) => Ok(Some(*linearizer.read_log_id().log_id())),
+                Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
                     Err(ClusterError::NotLeader)
                 }
-                Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
-                    Err(ClusterError::NoQuorum)
-                }
+                Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))))
+                | Err(_) => Err(ClusterError::NoQuorum),
                 Ok(Err(RaftError::Fatal(error))) => Err(ClusterError::raft_stopped(error)),
             }
         }

@@ -19,6 +19,7 @@ use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::State;
 use keswick_storage::growth::is_worth_shrinking;
 use keswick_storage::{DbError, OldRecordLocation, RenewalError, StorageHandle, next_index};
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
 use crate::election::Elections;
@@ -508,7 +509,7 @@ async fn compact_log(
 ) -> Result<(), CleanupError> {
     let raft = &old_records.local.raft;
     let mut metrics = raft.metrics();
-    let applied = metrics.borrow().last_applied;
+    let applied = metrics.borrow_watched().last_applied;
     let first_kept = next_index(applied).saturating_sub(entries_to_keep);
 
     while Instant::now() < deadline {

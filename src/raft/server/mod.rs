@@ -28,13 +28,14 @@ use keswick_wire::backup::MemberSnapshots;
 use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
 use tonic::{Request, Response, Status};
 
 use self::raft_calls::RaftApi;
 use crate::election::campaign::CampaignController;
 use crate::error::{ClusterError, MembershipError, ProposeError, SnapshotReadError};
-use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, RESEND_PAUSE};
+use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX};
 use crate::local_node::Raft;
 use crate::messages::{
     CommittedBatch, KeystoreProbeResult, NodeDescription, RemovalRequest, RootKeyRequest,
@@ -239,46 +240,12 @@ impl NodeServer {
     /// nothing to protect.
     fn ensure_member(&self, caller: NodeId) -> Result<(), Status> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         if members.nodes().next().is_none() || members.get_node(&caller).is_some() {
             Ok(())
         } else {
             Err(error_status(ClusterError::NotMember))
-        }
-    }
-
-    /// Passes log entries to Raft. If the disk is nearly full, drops the first entry that it has no
-    /// space for, and all later entries. The leader then resends them.
-    async fn append(
-        &self,
-        mut request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<NodeId>, Status> {
-        let Some(first_dropped) = self.first_entry_without_space(&request).await else {
-            return self
-                .raft
-                .append_entries(request)
-                .await
-                .map_err(unavailable_status);
-        };
-
-        request.entries.truncate(first_dropped);
-        let last_stored = last_log_id_of(&request);
-
-        let response = self.raft.append_entries(request).await;
-        match response.map_err(unavailable_status)? {
-            // A partial success needs a previous log ID, and there is none at the start of the log.
-            // Return an error instead.
-            AppendEntriesResponse::Success if last_stored.is_none() => {
-                let name = self.control.describe().await.member.name;
-                Err(error_status(ClusterError::DiskFull(name)))
-            }
-            AppendEntriesResponse::Success => {
-                // Delay the response, because the leader resends the entries immediately.
-                tokio::time::sleep(RESEND_PAUSE).await;
-                Ok(AppendEntriesResponse::PartialSuccess(last_stored))
-            }
-            other => Ok(other),
         }
     }
 
@@ -300,7 +267,7 @@ impl NodeServer {
         }
 
         // A new leader also sends entries that this node already has.
-        let last_index = self.raft.metrics().borrow().last_log_index;
+        let last_index = self.raft.metrics().borrow_watched().last_log_index;
         let is_new_command = |entry: &Entry| {
             let is_new = last_index.is_none_or(|last_index| entry.log_id.index > last_index);
             is_new && matches!(entry.payload, EntryPayload::Normal(_))
@@ -358,7 +325,7 @@ impl NodeServer {
         let leader = vote.leader_id.node_id;
         let name = {
             let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             let member = metrics.membership_config.membership().get_node(&leader);
             member.map_or_else(|| format!("{leader:016x}"), |member| member.name.clone())
         };
@@ -375,7 +342,7 @@ impl NodeServer {
     /// Records that the leader was heard from. Does nothing if its `vote` is older than this
     /// node's.
     fn record_leader_contact(&self, vote: &Vote) {
-        if *vote >= self.raft.metrics().borrow().vote {
+        if *vote >= self.raft.metrics().borrow_watched().vote {
             self.elections.record_leader_contact();
         }
     }
@@ -396,12 +363,6 @@ impl KeyShareService for NodeServer {
         let shares = |member: &Member, id| self.control.key_shares(member, id);
         handle_shares_request(&self.tls, &self.storage, &request, shares)
     }
-}
-
-/// Returns the log ID of the last entry of `request`, or its previous log ID if it has no entries.
-fn last_log_id_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
-    let last_entry = request.entries.last();
-    last_entry.map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 /// Returns the number of entries at the start of `request` that are urgent because former leaders

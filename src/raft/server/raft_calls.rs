@@ -12,13 +12,13 @@ use keswick_base::version::VERSION;
 use keswick_state_machine::LoggedCommand;
 use keswick_state_machine::codec::CodecError;
 use keswick_storage::growth::installation_bytes;
-use keswick_storage::{Entry, LogId, NodeId, TypeConfig, Vote};
+use keswick_storage::{Entry, LogId, TypeConfig, Vote};
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{NodeServer, last_log_id_of, with_time_limit};
+use super::{NodeServer, with_time_limit};
 use crate::error::ClusterError;
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, RESEND_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::proto::raft_service_server::RaftService;
@@ -44,8 +44,6 @@ const OUTDATED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 struct LeaderLog {
     /// The term and the node ID of the leader.
     vote: Vote,
-    /// The last entry in the request, or the entry before the request if it has none.
-    last_sent: Option<LogId>,
     /// The last entry that the leader has committed.
     last_committed: Option<LogId>,
     /// Whether the leader is known to have all entries that this node has committed.
@@ -76,29 +74,41 @@ impl RaftApi {
         Ok(())
     }
 
-    /// Appends `request`, which was cut off before the first entry that this release can't decode,
-    /// and reports a partial success. The request still counts as a heartbeat, so that nodes
-    /// awaiting an upgrade don't force the leader to step down.
-    async fn append_decodable(
+    /// Passes log entries to Raft. Returns its response, and whether entries were left out, which
+    /// the leader then resends.
+    ///
+    /// A nearly full disk drops the first entry that it has no space for, and all later entries.
+    /// With a `decode_error`, `request` was cut off before the first entry that this release can't
+    /// decode. Both still count as a heartbeat, so that they don't force the leader to step down.
+    async fn append(
         &self,
-        request: AppendEntriesRequest<TypeConfig>,
-        decode_error: &CodecError,
-    ) -> Result<AppendEntriesResponse<NodeId>, Status> {
-        self.log_outdated_release(decode_error);
-        let last = last_log_id_of(&request);
-
-        match self.node.append(request).await? {
-            // A partial success needs a log ID, and there is none at the start of the log.
-            AppendEntriesResponse::Success if last.is_none() => {
-                Err(unavailable_status(decode_error))
-            }
-            AppendEntriesResponse::Success => {
-                // Delay the response, because the leader resends the remaining entries immediately.
-                tokio::time::sleep(RESEND_PAUSE).await;
-                Ok(AppendEntriesResponse::PartialSuccess(last))
-            }
-            other => Ok(other),
+        mut request: AppendEntriesRequest<TypeConfig>,
+        decode_error: Option<CodecError>,
+    ) -> Result<(AppendResult<TypeConfig>, bool), Status> {
+        if let Some(error) = &decode_error {
+            self.log_outdated_release(error);
         }
+        let first_dropped = self.node.first_entry_without_space(&request).await;
+        if let Some(position) = first_dropped {
+            request.entries.truncate(position);
+        }
+        let is_partial = first_dropped.is_some() || decode_error.is_some();
+
+        let response = self.node.raft.append_entries(request).await;
+        let response = response.map_err(unavailable_status)?;
+        match (&response, decode_error) {
+            // A partial success needs a log ID, and there is none at the start of the log.
+            (Ok(None), Some(error)) => return Err(unavailable_status(error)),
+            (Ok(None), None) if is_partial => return Err(self.disk_full_status().await),
+            (Ok(_), _) if is_partial => tokio::time::sleep(RESEND_PAUSE).await,
+            _ => {}
+        }
+        Ok((response, is_partial))
+    }
+
+    async fn disk_full_status(&self) -> Status {
+        let name = self.node.control.describe().await.member.name;
+        error_status(ClusterError::DiskFull(name))
     }
 
     /// Returns whether this node, having handled an append request with `response`, has everything
@@ -107,14 +117,10 @@ impl RaftApi {
     async fn confirm_up_to_date(
         &self,
         leader: LeaderLog,
-        response: &AppendEntriesResponse<NodeId>,
+        response: &AppendResult<TypeConfig>,
     ) -> bool {
-        let has_committed_entries = match response {
-            AppendEntriesResponse::Success => leader.last_committed <= leader.last_sent,
-            // A part of the request is enough if the remaining entries are not committed yet.
-            AppendEntriesResponse::PartialSuccess(stored) => leader.last_committed <= *stored,
-            _ => false,
-        };
+        // A part of the request is enough if the remaining entries are not committed yet.
+        let has_committed_entries = matches!(response, Ok(last) if leader.last_committed <= *last);
         // The storage stops applying entries once one of them needs a newer release.
         let can_apply = !self.node.storage.is_outdated();
         // A new leader doesn't know which entries are committed until it has committed one of its
@@ -245,7 +251,6 @@ impl RaftService for RaftApi {
         self.node.record_leader_contact(&request.vote);
         let leader_log = LeaderLog {
             vote: request.vote,
-            last_sent: last_log_id_of(&request),
             last_committed: request.leader_commit,
             includes_our_commits: self.node.check_log_divergence(&request, &fingerprints)?,
         };
@@ -260,15 +265,11 @@ impl RaftService for RaftApi {
         }
 
         let handler = async {
-            // The leader sends nothing while it waits for this call. The guard keeps this node from
-            // taking that silence as a reason for an election.
+            // The leader may send nothing while it waits for this call. The guard keeps this node
+            // from taking that silence as a reason for an election.
             let _in_progress = self.node.elections.begin_call().await;
-            let response = match decode_error {
-                None => self.node.append(request).await?,
-                Some(error) => self.append_decodable(request, &error).await?,
-            };
-            // Restart the election timeout, because the leader was waiting for this response and
-            // could send nothing in the meantime.
+            let (response, is_partial) = self.append(request, decode_error).await?;
+            // Restart the election timeout, because the leader was waiting for this response.
             self.node.record_leader_contact(&leader_log.vote);
 
             if self.confirm_up_to_date(leader_log, &response).await {
@@ -279,7 +280,7 @@ impl RaftService for RaftApi {
                 self.node.contact.record_up_to_date(age);
             }
 
-            Ok(convert::append_response_to(&response))
+            Ok(convert::append_response_to(&response, is_partial))
         };
 
         let result = with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, handler).await;
@@ -307,13 +308,12 @@ impl RaftService for RaftApi {
             // The snapshot is refused, but the call still shows that the leader is alive.
             NodeServer::ensure_sender(&header.vote, peer.node)?;
             self.node.record_leader_contact(&header.vote);
-            let name = self.node.control.describe().await.member.name;
-            return Err(error_status(ClusterError::DiskFull(name)));
+            return Err(self.disk_full_status().await);
         }
 
         let transfer = snapshot::receive(header, &mut parts, &self.node.storage, |vote| {
-            // Treat each chunk as a heartbeat, because openraft sends none during a snapshot
-            // transfer.
+            // Treat each chunk as a heartbeat, because heartbeats may wait behind the chunks on a
+            // slow link.
             self.node.record_leader_contact(vote);
             NodeServer::ensure_sender(vote, peer.node)
         });

@@ -11,6 +11,7 @@ use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Departure, LogId, LogReader, LogStore, StateStore, StorageHandle};
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -99,11 +100,14 @@ impl Transport {
         );
 
         task::spawn_on(runtime, async move {
-            Raft::new(node_id, config, network, log, state).await
+            let raft = Raft::new(node_id, config, network, log, state).await?;
+            // Wait until Raft handles requests, because its metrics are empty before.
+            raft.with_raft_state(|_| ()).await?;
+            Ok(raft)
         })
         .await
         .map_err(|error| StartError::Raft(error.into()))?
-        .map_err(|error| StartError::Raft(error.into()))
+        .map_err(StartError::Raft)
     }
 }
 
@@ -141,7 +145,7 @@ impl Core {
             CampaignController::new(raft.clone(), transport.dialer.clone(), timing, write_delay);
 
         let stats = Arc::new(RaftStats::new());
-        let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
+        let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow_watched()));
         let leader_rejection = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
         // A node that a disaster recovery has excluded stays excluded after a restart. Restore that
         // first, so that the node doesn't campaign below.

@@ -6,17 +6,19 @@
 //! validated completely, because a peer may run another release, and openraft trusts its input or
 //! panics on invalid values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keswick_state_machine::LoggedCommand;
 use keswick_state_machine::codec::{CodecError, DecodeErrorCause};
 use keswick_storage::{
     Entry, EntryFingerprint, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership,
-    TypeConfig, Vote,
+    TypeConfig, Vote, new_log_id, snapshot_name,
 };
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{CommittedLeaderId, EntryPayload, Membership};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, VoteRequest, VoteResponse,
+};
+use openraft::{EntryPayload, Membership};
 
 use super::proto;
 use crate::limits::CLUSTER_NODES_MAX;
@@ -75,8 +77,7 @@ pub(crate) fn log_id_to(log_id: &LogId) -> proto::LogId {
 }
 
 pub(crate) fn log_id_from(log_id: proto::LogId) -> LogId {
-    let leader = CommittedLeaderId::new(log_id.term, log_id.node_id);
-    LogId::new(leader, log_id.index)
+    new_log_id(log_id.term, log_id.node_id, log_id.index)
 }
 
 pub(crate) fn member_to(id: NodeId, member: &Member) -> proto::NodeMember {
@@ -147,24 +148,15 @@ fn membership_from(
         return Err(invalid());
     }
 
-    let sets: Vec<_> = sets
-        .into_iter()
-        .map(|set| voters_from(&set, &nodes))
-        .collect::<Option<_>>()
-        .ok_or_else(invalid)?;
-    Ok(Membership::new(sets, nodes))
-}
+    // With an empty set of voters, any decision would have a quorum.
+    if sets.iter().any(|set| set.node_ids.is_empty()) {
+        return Err(invalid());
+    }
 
-/// Decodes a voter set. Returns `None` if the set is empty, because any decision would then have a
-/// quorum. Also returns `None` if a voter is missing from `nodes`, because openraft would create a
-/// default node for it.
-fn voters_from(
-    set: &proto::VoterSet,
-    nodes: &BTreeMap<NodeId, Member>,
-) -> Option<BTreeSet<NodeId>> {
-    let ids = &set.node_ids;
-    let is_valid = !ids.is_empty() && ids.iter().all(|id| nodes.contains_key(id));
-    is_valid.then(|| ids.iter().copied().collect())
+    let sets = sets
+        .into_iter()
+        .map(|set| set.node_ids.into_iter().collect());
+    Membership::new(sets.collect(), nodes).map_err(|_| invalid())
 }
 
 fn stored_membership_to(stored: &StoredMembership) -> proto::StoredMembership {
@@ -228,7 +220,7 @@ fn entry_from(entry: proto::Entry) -> Result<Entry, ConvertError> {
     })
 }
 
-pub(super) fn vote_request_to(request: &VoteRequest<NodeId>) -> proto::RequestVoteRequest {
+pub(super) fn vote_request_to(request: &VoteRequest<TypeConfig>) -> proto::RequestVoteRequest {
     proto::RequestVoteRequest {
         vote: Some(vote_to(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id_to),
@@ -237,17 +229,15 @@ pub(super) fn vote_request_to(request: &VoteRequest<NodeId>) -> proto::RequestVo
 
 pub(crate) fn vote_request_from(
     request: proto::RequestVoteRequest,
-) -> Result<VoteRequest<NodeId>, ConvertError> {
-    Ok(VoteRequest {
-        vote: checked_vote_from(request.vote, false)?,
-        last_log_id: request.last_log_id.map(log_id_from),
-    })
+) -> Result<VoteRequest<TypeConfig>, ConvertError> {
+    let vote = checked_vote_from(request.vote, false)?;
+    Ok(VoteRequest::new(vote, request.last_log_id.map(log_id_from)))
 }
 
 /// Encodes a vote response. `committed` is the last entry that this node knows to be committed.
 /// `unconfirmed` is true if this node has not been a follower or leader since it started.
 pub(crate) fn vote_response_to(
-    response: &VoteResponse<NodeId>,
+    response: &VoteResponse<TypeConfig>,
     committed: Option<LogId>,
     unconfirmed: bool,
 ) -> proto::RequestVoteResponse {
@@ -262,7 +252,7 @@ pub(crate) fn vote_response_to(
 
 pub(super) fn vote_response_from(
     response: proto::RequestVoteResponse,
-) -> Result<VoteResponse<NodeId>, ConvertError> {
+) -> Result<VoteResponse<TypeConfig>, ConvertError> {
     Ok(VoteResponse {
         vote: vote_from(response.vote)?,
         vote_granted: response.granted,
@@ -352,43 +342,78 @@ fn follows(entry: &LogId, previous: Option<&LogId>) -> bool {
     }
 }
 
+/// Encodes the response to an append request. `is_partial` is true if this node has left out the
+/// last entries of the request.
 pub(crate) fn append_response_to(
-    response: &AppendEntriesResponse<NodeId>,
+    response: &AppendResult<TypeConfig>,
+    is_partial: bool,
 ) -> proto::AppendEntriesResponse {
-    use proto::append_entries_response::{Outcome, PartialSuccess};
+    use proto::append_entries_response::{ConflictHint, Outcome, PartialSuccess};
 
+    let mut conflict_hint = None;
     let outcome = match response {
-        AppendEntriesResponse::Success => Outcome::Success(proto::Blank {}),
-        AppendEntriesResponse::PartialSuccess(matching) => {
+        Ok(matching) if is_partial => {
             let matching = matching.as_ref().map(log_id_to);
             Outcome::PartialSuccess(PartialSuccess { matching })
         }
-        AppendEntriesResponse::Conflict => Outcome::Conflict(proto::Blank {}),
-        AppendEntriesResponse::HigherVote(vote) => Outcome::HigherVote(vote_to(vote)),
+        Ok(_) => Outcome::Success(proto::Blank {}),
+        Err(AppendError::Conflict { log_id: _, hint }) => {
+            conflict_hint = hint.as_ref().map(|hint| ConflictHint {
+                log_ids: hint.log_ids.iter().map(log_id_to).collect(),
+            });
+            Outcome::Conflict(proto::Blank {})
+        }
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to(vote)),
     };
 
     proto::AppendEntriesResponse {
         outcome: Some(outcome),
+        conflict_hint,
     }
 }
 
+/// Decodes the response to `request`, of which the entries in `sent` were sent, and checks that it
+/// is a possible one.
 pub(super) fn append_response_from(
+    request: &AppendEntriesRequest<TypeConfig>,
+    sent: &[Entry],
     response: proto::AppendEntriesResponse,
-) -> Result<AppendEntriesResponse<NodeId>, ConvertError> {
+) -> Result<AppendResult<TypeConfig>, ConvertError> {
     use proto::append_entries_response::Outcome;
-    Ok(
-        match response
-            .outcome
-            .ok_or(ConvertError::Missing("the outcome"))?
-        {
-            Outcome::Success(_) => AppendEntriesResponse::Success,
-            Outcome::PartialSuccess(partial) => {
-                AppendEntriesResponse::PartialSuccess(partial.matching.map(log_id_from))
-            }
-            Outcome::Conflict(_) => AppendEntriesResponse::Conflict,
-            Outcome::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_from(Some(vote))?),
+
+    let prev_log_id = request.prev_log_id;
+    let last_sent = sent.last().map(|entry| entry.log_id).or(prev_log_id);
+    let invalid = |what| Err(ConvertError::Invalid(what));
+
+    match response
+        .outcome
+        .ok_or(ConvertError::Missing("the outcome"))?
+    {
+        Outcome::Success(_) => Ok(Ok(last_sent)),
+        Outcome::PartialSuccess(partial) => match partial.matching.map(log_id_from) {
+            None => invalid("a partial success without a log position"),
+            matching if (prev_log_id..=last_sent).contains(&matching) => Ok(Ok(matching)),
+            Some(_) => invalid("a partial success for entries that were not sent"),
         },
-    )
+        Outcome::Conflict(_) => {
+            let Some(log_id) = prev_log_id else {
+                return invalid("a conflict at the start of the log");
+            };
+            // Ignore an impossible hint. The follower's log now ends before the conflict.
+            let hint = response
+                .conflict_hint
+                .map(|hint| ConflictHint::new(hint.log_ids.into_iter().map(log_id_from).collect()))
+                .filter(|hint| {
+                    let log_ids = hint.log_ids.iter().chain([&log_id]);
+                    log_ids.is_sorted_by(|earlier, later| earlier.index < later.index)
+                });
+            Ok(Err(AppendError::Conflict { log_id, hint }))
+        }
+        Outcome::HigherVote(vote) => match vote_from(Some(vote))? {
+            vote if vote > request.vote => Ok(Err(AppendError::HigherVote(vote))),
+            _ => invalid("a higher vote that is not higher"),
+        },
+    }
 }
 
 pub(super) fn snapshot_header_to(
@@ -401,7 +426,7 @@ pub(super) fn snapshot_header_to(
         vote: Some(vote_to(vote)),
         last_log_id: meta.last_log_id.as_ref().map(log_id_to),
         last_membership: Some(stored_membership_to(&meta.last_membership)),
-        snapshot_id: meta.snapshot_id.clone(),
+        snapshot_id: snapshot_name(meta.last_log_id),
         image_bytes,
         leaders: leaders.first_entries().iter().map(log_id_to).collect(),
     }
@@ -423,17 +448,12 @@ pub(super) fn snapshot_header_from(
     let membership = header
         .last_membership
         .ok_or(ConvertError::Missing("the membership"))?;
-    if header.snapshot_id.len() > MEMBER_TEXT_BYTES_MAX {
-        return Err(ConvertError::Invalid("the id of the snapshot"));
-    }
-
     let last_log_id = header
         .last_log_id
         .ok_or(ConvertError::Missing("the log position of the snapshot"))?;
     let meta = SnapshotMeta {
         last_log_id: Some(log_id_from(last_log_id)),
         last_membership: stored_membership_from(membership)?,
-        snapshot_id: header.snapshot_id,
     };
 
     let leaders = header.leaders.into_iter().map(log_id_from).collect();

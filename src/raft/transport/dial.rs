@@ -10,7 +10,7 @@
 //! old certificate is still trusted.
 //!
 //! All callers share the connections to a node. openraft requests a new client for each vote and
-//! each read barrier, which must not cost a handshake.
+//! each Raft snapshot, which must not cost a handshake.
 
 mod destination;
 mod failures;

@@ -5,20 +5,14 @@
 //! makes openraft back off. A node that rejects a request or sends an invalid response would do the
 //! same on an immediate retry.
 //!
-//! [`Network`] creates a [`NodeClient`] for each other node. The client also works around two
-//! weaknesses of openraft's replication: a slow start after an election ([`committed_entries`]),
-//! and a member with a full disk ([`full_member`]).
+//! [`Network`] creates the [`NodeClient`]s. A leader has separate ones for the entries, the
+//! heartbeats and the Raft snapshots of each member, which make their calls concurrently.
 //!
 //! As in openraft, a [`Vote`] is a term together with the node that leads or campaigns in it, so it
 //! identifies one leadership.
 
-#![expect(clippy::result_large_err, reason = "openraft defines the errors")]
-
 mod append;
-mod committed_entries;
-mod full_member;
 mod lost_entries;
-mod responses;
 mod silence;
 
 use std::collections::HashMap;
@@ -29,16 +23,15 @@ use keswick_base::limits::RAFT_CALL_TIMEOUT;
 use keswick_base::tasks::backoff::next_pause;
 use keswick_base::tasks::published::Published;
 use keswick_storage::{
-    AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
-    StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,
+    AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, RaftSnapshotFile,
+    Snapshot, StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,
 };
-use openraft::error::{
-    Fatal, Infallible, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError,
-    Timeout, Unreachable,
+use openraft::errors::{
+    NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
+use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -57,8 +50,6 @@ use crate::limits::{
     CLUSTER_REDIAL_PAUSE_MIN, SNAPSHOT_SEND_TIMEOUT,
 };
 use crate::view::QuorumContactTracker;
-use committed_entries::{SearchInterrupter, without_committed_entries};
-use full_member::StallInterrupter;
 pub(crate) use lost_entries::LogLossTracker;
 use silence::SilenceTracker;
 
@@ -82,8 +73,8 @@ pub(crate) struct Network {
     /// Collects the objections to this node's current election. See [`OBJECTION_TIMEOUT`].
     objections: VoteResponseTracker,
     applied: Published<AppliedState>,
-    /// State for each other node. It outlives the clients, which openraft recreates on every
-    /// membership change.
+    /// State for each other node. It outlives the clients, which openraft creates for each
+    /// purpose and each leadership.
     peers: HashMap<NodeId, Arc<Mutex<PeerReplicationStatus>>>,
     contact: Arc<QuorumContactTracker>,
     /// Records the members that have lost log entries after acknowledging them.
@@ -134,14 +125,8 @@ pub(crate) struct NodeClient {
     log_loss: Arc<LogLossTracker>,
     applied: Published<AppliedState>,
     write_delay: WriteDelay,
-    /// Whether this client has made a call. Used to recognize the heartbeat of a
-    /// [read barrier](crate::Reads::read_barrier), which openraft sends as the first call of a new
-    /// client.
-    has_called: bool,
-    /// Speeds up a new leader's search for the end of the member's log.
-    search_interrupter: SearchInterrupter,
-    /// Keeps a member with a full disk from being offered the same entries forever.
-    stall_interrupter: StallInterrupter,
+    /// Whether the member has taken no entry of the last request, and openraft has seen that.
+    is_stalled: bool,
 }
 
 /// In-memory replication status of another node, kept until the process exits.
@@ -155,12 +140,6 @@ struct PeerReplicationStatus {
     refusal: Option<String>,
     /// This leader's vote, and the time of its first call to the peer.
     first_call: Option<(Vote, Instant)>,
-    /// The vote of this leader under which the peer was found to lack committed entries.
-    lagging_under: Option<Vote>,
-    /// Counts the heartbeats of read barriers that are in flight, so that their number can be
-    /// limited. Each heartbeat holds a clone of this token, so the count is its reference count
-    /// minus one.
-    barrier_token: Arc<()>,
 }
 
 impl PeerReplicationStatus {
@@ -170,6 +149,16 @@ impl PeerReplicationStatus {
         self.acknowledged
             .filter(|(known, _)| known == vote)
             .map(|(_, log_id)| log_id)
+    }
+
+    /// Records that the peer has acknowledged the log up to `matching` to the leader of `vote`.
+    /// Ignores a late response to an earlier leadership.
+    fn record_acknowledged(&mut self, vote: Vote, matching: Option<LogId>) {
+        // `None` orders first, and the pairs order by their votes first.
+        let acknowledged = matching.map(|log_id| (vote, log_id));
+        if acknowledged > self.acknowledged {
+            self.acknowledged = acknowledged;
+        }
     }
 
     /// Returns the time of the first call to the peer during the leadership identified by `vote`.
@@ -210,9 +199,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             log_loss: Arc::clone(&self.log_loss),
             applied: self.applied.clone(),
             write_delay: self.write_delay.clone(),
-            has_called: false,
-            search_interrupter: SearchInterrupter::default(),
-            stall_interrupter: StallInterrupter::default(),
+            is_stalled: false,
             own: self.dialer.own_id(),
             name: node.name.clone(),
             status: Arc::clone(self.peers.entry(target).or_default()),
@@ -224,40 +211,36 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
-type SnapshotFailure = StreamingError<TypeConfig, Fatal<NodeId>>;
+type Failure = RPCError<TypeConfig>;
 
-impl RaftNetwork<TypeConfig> for NodeClient {
+impl RaftNetworkV2<TypeConfig> for NodeClient {
+    type SnapshotData = RaftSnapshotFile;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
-        // A read barrier ends when a majority has responded, so its heartbeats would pile up at a
-        // slow member. Fail if too many are in flight. This one counts until the token is dropped.
-        let _barrier_token = self
-            .count_barrier_call(&request)
-            .map_err(RPCError::Unreachable)?;
-
-        if let Some(response) = self.skip_committed_entries(&request, &option).await? {
-            return Ok(response);
-        }
+    ) -> Result<AppendResult<TypeConfig>, Failure> {
         let response = self.send_entries(&request, &option).await?;
 
-        // If a member with a full disk keeps refusing the same entries, return an error instead of
-        // its response. openraft then builds a new request from the current log.
-        let log_end = self.history.sizes().end();
-        self.stall_interrupter
-            .check(&request, &response, log_end)
-            .map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        // A member with a nearly full disk takes no ordinary entries. openraft doesn't purge the
+        // entries that it keeps offering, so the log would grow without a limit. An error lets it
+        // purge them. Every other response gets through, so that openraft doesn't back off further.
+        let takes_nothing = !request.entries.is_empty() && response == Ok(request.prev_log_id);
+        let was_stalled = std::mem::take(&mut self.is_stalled);
+        if takes_nothing && was_stalled {
+            let error = NetworkError::from_string("the member takes no entries");
+            return Err(RPCError::Network(error));
+        }
+        self.is_stalled = takes_nothing;
         Ok(response)
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<NodeId>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<NodeId>, Failure> {
+    ) -> Result<VoteResponse<TypeConfig>, Failure> {
         let started = Instant::now();
         // Stop waiting for objections before the candidate starts its next election.
         let deadline = started + OBJECTION_TIMEOUT.min(option.hard_ttl() / 2);
@@ -298,7 +281,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<NodeId>, SnapshotFailure> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let timeout = SNAPSHOT_SEND_TIMEOUT
             + Duration::from_secs(snapshot.snapshot.bytes() / SNAPSHOT_SPEED_MIN);
         let last_log_id = snapshot.meta.last_log_id;
@@ -328,59 +311,22 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let response = response.map_err(|error| Unreachable::new(&error))?;
         let peer_vote =
             convert::vote_from(response.vote).map_err(|error| Unreachable::new(&error))?;
-        let peer_vote = if peer_vote > vote {
-            self.replace_own_vote(peer_vote)
-        } else {
-            peer_vote
-        };
+        if peer_vote > vote {
+            return Ok(SnapshotResponse::new(self.replace_own_vote(peer_vote)));
+        }
+
+        self.peer_state().record_acknowledged(vote, last_log_id);
         Ok(SnapshotResponse::new(peer_vote))
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(redial_pauses())
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(redial_pauses()))
     }
 }
 
 impl NodeClient {
     fn peer_state(&self) -> MutexGuard<'_, PeerReplicationStatus> {
         self.status.lock()
-    }
-
-    /// Avoids sending committed entries that the member probably has, while a new leader searches
-    /// for the end of the member's log (see [`committed_entries`]).
-    ///
-    /// Returns the response for openraft, or `None` if the whole `request` must be sent.
-    async fn skip_committed_entries(
-        &mut self,
-        request: &AppendEntriesRequest<TypeConfig>,
-        option: &RPCOption,
-    ) -> Result<Option<AppendEntriesResponse<NodeId>>, Failure> {
-        let is_lagging = self.peer_state().lagging_under == Some(request.vote);
-        let acknowledged = self.peer_state().last_acknowledged(&request.vote);
-        if is_lagging {
-            return Ok(None);
-        }
-
-        // Drop the whole request if it merely continues after entries that the member has just
-        // acknowledged. After an error, openraft resumes its search further ahead in the log.
-        // `Network`, unlike `Unreachable`, causes no backoff.
-        if let Err(error) = self.search_interrupter.check(request, acknowledged) {
-            return Err(RPCError::Network(NetworkError::new(&error)));
-        }
-
-        // Otherwise send only the end of the request. If the member accepts the end, it also has
-        // the omitted entries.
-        let Some(shorter) = without_committed_entries(request) else {
-            return Ok(None);
-        };
-        match self.send_entries(&shorter, option).await? {
-            // The member lacks the omitted entries. Skip nothing more during this leadership.
-            AppendEntriesResponse::Conflict => {
-                self.peer_state().lagging_under = Some(request.vote);
-                Ok(None)
-            }
-            response => Ok(Some(response)),
-        }
     }
 
     /// Records a granted vote, and fails if another voter objects to this node's election. If this
@@ -414,8 +360,8 @@ impl NodeClient {
     /// an earlier leadership in this term, or committed entries.
     fn on_vote_refused(
         &self,
-        request: &VoteRequest<NodeId>,
-        response: &mut VoteResponse<NodeId>,
+        request: &VoteRequest<TypeConfig>,
+        response: &mut VoteResponse<TypeConfig>,
         voter_committed: Option<LogId>,
     ) {
         let own_vote = request.vote;

@@ -17,9 +17,14 @@ use super::proto::refusal::Kind;
 use crate::error::{ClusterError, MembershipError, ProposeError};
 
 fn refusal_status(code: Code, kind: Kind, text: String) -> Status {
+    status_with_effect(code, kind, text, /* has_no_effect */ false)
+}
+
+fn status_with_effect(code: Code, kind: Kind, text: String, has_no_effect: bool) -> Status {
     let refusal = Refusal {
         kind: kind.into(),
         text: text.clone(),
+        has_no_effect,
     };
     Status::with_details(code, text, Bytes::from(refusal.encode_to_vec()))
 }
@@ -45,8 +50,7 @@ pub(crate) fn wrong_sender() -> Status {
 /// a root key.
 pub(crate) fn no_common_root_key() -> Status {
     let text = "the two nodes have no root key in common, so policies are not accepted; \
-                `cluster.root_key` must be the same on all nodes. A node of release 0.3.0 or \
-                older must be upgraded, or the others must go back to its release";
+                `cluster.root_key` must be the same on all nodes";
     refusal_status(Code::PermissionDenied, Kind::WrongSender, text.to_owned())
 }
 
@@ -106,28 +110,27 @@ impl From<ProposeError> for Status {
 
 impl From<MembershipError> for Status {
     fn from(error: MembershipError) -> Self {
-        match error {
-            MembershipError::Cluster(error) => error_status(error),
-            MembershipError::NoSuchMember(text) => {
-                refusal_status(Code::NotFound, Kind::NoSuchMember, text)
-            }
-            MembershipError::Conflict(text) => {
-                refusal_status(Code::FailedPrecondition, Kind::Conflict, text)
-            }
-            MembershipError::Unreachable(text) => {
-                refusal_status(Code::Unavailable, Kind::Unreachable, text)
-            }
-        }
+        membership_status(error, /* has_no_effect */ true)
     }
 }
 
+fn membership_status(error: MembershipError, has_no_effect: bool) -> Status {
+    let (code, kind, text) = match error {
+        MembershipError::Cluster(error) => return error_status(error),
+        MembershipError::Begun(error) => return membership_status(*error, false),
+        MembershipError::NoSuchMember(text) => (Code::NotFound, Kind::NoSuchMember, text),
+        MembershipError::Conflict(text) => (Code::FailedPrecondition, Kind::Conflict, text),
+        MembershipError::Unreachable(text) => (Code::Unavailable, Kind::Unreachable, text),
+    };
+    status_with_effect(code, kind, text, has_no_effect)
+}
+
 /// Decodes the application error in `status`. Returns `None` for transport errors.
-fn refusal_of(status: &Status) -> Option<(Kind, String)> {
+fn refusal_of(status: &Status) -> Option<Refusal> {
     if status.details().is_empty() {
         return None;
     }
-    let refusal = Refusal::decode(status.details()).ok()?;
-    Some((refusal.kind(), refusal.text))
+    Refusal::decode(status.details()).ok()
 }
 
 /// Returns the follower's explanation if it rejected this leader because their logs diverge.
@@ -136,8 +139,8 @@ pub(super) fn divergence_reason(error: &CallError) -> Option<String> {
     let CallError::Failed(status) = error else {
         return None;
     };
-    let (kind, text) = refusal_of(status)?;
-    (kind == Kind::Contradicted).then_some(text)
+    let refusal = refusal_of(status)?;
+    (refusal.kind() == Kind::Contradicted).then_some(refusal.text)
 }
 
 /// Returns whether the node responded with an error, as opposed to a transport failure.
@@ -152,7 +155,7 @@ pub(super) fn is_exclusion(error: &CallError) -> bool {
 
 /// Returns whether `status` means that a disaster recovery has excluded the calling node.
 pub(crate) fn excludes_caller(status: &Status) -> bool {
-    refusal_of(status).is_some_and(|(kind, _)| kind == Kind::Excluded)
+    refusal_of(status).is_some_and(|refusal| refusal.kind() == Kind::Excluded)
 }
 
 /// Converts a remote or transport error into a `ClusterError`. The called node is assumed to be the
@@ -166,10 +169,11 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
         }
     };
     // A status without details has only its message, from which the reason is derived.
-    let Some((kind, text)) = refusal_of(status) else {
+    let Some(refusal) = refusal_of(status) else {
         return unreachable_error(status.message().to_owned());
     };
 
+    let (kind, text) = (refusal.kind(), refusal.text);
     match kind {
         Kind::NoLeader => ClusterError::NoLeader,
         Kind::NoQuorum => ClusterError::NoQuorum,
@@ -208,10 +212,45 @@ pub(super) fn membership_error(error: &CallError) -> MembershipError {
         CallError::Failed(status) => refusal_of(status),
         CallError::TimedOut(_) | CallError::Unreachable(_) => None,
     };
-    match refusal {
-        Some((Kind::NoSuchMember, text)) => MembershipError::NoSuchMember(text),
-        Some((Kind::Conflict, text)) => MembershipError::Conflict(text),
-        Some((Kind::Unreachable, text)) => MembershipError::Unreachable(text),
+    let Some(refusal) = refusal else {
+        return cluster_error(error).into();
+    };
+
+    let error = match refusal.kind() {
+        Kind::NoSuchMember => MembershipError::NoSuchMember(refusal.text),
+        Kind::Conflict => MembershipError::Conflict(refusal.text),
+        Kind::Unreachable => MembershipError::Unreachable(refusal.text),
         _ => cluster_error(error).into(),
+    };
+    if refusal.has_no_effect {
+        error
+    } else {
+        error.begun()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_begun(status: Status) -> bool {
+        let error = membership_error(&CallError::Failed(status));
+        assert_eq!(error.to_string(), "any text");
+        matches!(error, MembershipError::Begun(_))
+    }
+
+    #[test]
+    fn only_the_flag_shows_that_a_membership_change_has_no_effect() {
+        let text = || "any text".to_owned();
+        for error in [
+            MembershipError::Conflict(text()),
+            MembershipError::Unreachable(text()),
+        ] {
+            assert!(!is_begun(error.clone().into()));
+            assert!(is_begun(error.begun().into()));
+        }
+
+        let without_flag = refusal_status(Code::FailedPrecondition, Kind::Conflict, text());
+        assert!(is_begun(without_flag));
     }
 }

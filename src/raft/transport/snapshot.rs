@@ -38,7 +38,7 @@ pub(super) fn parts(
     leaders: &LeaderHistory,
 ) -> mpsc::Receiver<InstallSnapshotRequest> {
     let (sender, parts) = mpsc::channel(PARTS_AHEAD);
-    let file: RaftSnapshotFile = (*snapshot.snapshot).clone();
+    let file: RaftSnapshotFile = snapshot.snapshot.clone();
     let header = convert::snapshot_header_to(vote, &snapshot.meta, file.bytes(), leaders);
     // The task ends early if the receiver is dropped or a read fails. The peer rejects an
     // incomplete snapshot.
@@ -214,7 +214,7 @@ async fn verify_snapshot(
             vote: header.vote,
             snapshot: RaftSnapshot {
                 meta: header.meta,
-                snapshot: Box::new(file),
+                snapshot: file,
             },
             is_possible_successor,
             leaders: header.leaders,

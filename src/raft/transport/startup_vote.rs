@@ -27,7 +27,7 @@ pub(super) struct VoteResponseTracker {
 #[derive(Clone, Copy, Default)]
 struct VoteResponses {
     /// This node's vote for itself, which identifies the election.
-    vote: Vote,
+    vote: Option<Vote>,
     /// Number of nodes that have responded or are unreachable.
     count: usize,
     /// Whether a voter has objected, because this node has lost data.
@@ -58,14 +58,14 @@ impl VoteResponseTracker {
     fn record_response(&self, vote: Vote, is_objection: bool) {
         self.responses.send_modify(|responses| {
             // Ignore a late response to an earlier election.
-            if responses.vote.leader_id.term > vote.leader_id.term {
+            if responses.vote > Some(vote) {
                 return;
             }
 
             // The first response to a new election resets the count.
-            if responses.vote != vote {
+            if responses.vote != Some(vote) {
                 *responses = VoteResponses {
-                    vote,
+                    vote: Some(vote),
                     ..VoteResponses::default()
                 };
             }
@@ -90,20 +90,20 @@ impl VoteResponseTracker {
         let must_wait = is_voter_newly_started || !self.contact.has_matched_leader();
         if !must_wait {
             let responses = *self.responses.borrow();
-            let has_objection = responses.vote == vote && responses.is_overruled;
+            let has_objection = responses.vote == Some(vote) && responses.is_overruled;
             return !has_objection;
         }
 
         let mut responses = self.responses.subscribe();
         let is_decided = |responses: &VoteResponses| {
-            let is_superseded = responses.vote != vote;
+            let is_superseded = responses.vote != Some(vote);
             is_superseded || responses.is_overruled || responses.count >= other_voters
         };
         // Ignore a timeout: voters that haven't responded by then count as unreachable.
         let _ = tokio::time::timeout_at(deadline, responses.wait_for(is_decided)).await;
 
         let responses = *responses.borrow();
-        let is_latest_election = responses.vote == vote;
+        let is_latest_election = responses.vote == Some(vote);
         is_latest_election && !responses.is_overruled
     }
 }

@@ -242,6 +242,11 @@ impl LogHistory {
         self.lock_state().vote = Some(vote);
     }
 
+    /// Returns the vote of this node, or `None` if it has never had one.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.lock_state().vote
+    }
+
     /// Returns the last entry that this node knows to be committed.
     pub fn last_committed(&self) -> Option<LogId> {
         self.lock_state().committed

@@ -7,10 +7,9 @@
 //! A *leader* here is a leader ID: a term together with the node that led in it. Leader IDs ascend
 //! along a log.
 
-use openraft::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
 
-use crate::types::{LogId, NodeId};
+use crate::types::{LeaderId, LogId};
 
 /// Maximum number of past leaders that a node remembers for comparing its log with the current
 /// leader's.
@@ -113,14 +112,14 @@ impl LeaderHistory {
 
     /// Returns the first entry of `leader`, or `None` if that is not known for certain. The first
     /// item of the list doesn't count, because it may be in the middle of a leader's entries.
-    fn known_start_of(&self, leader: CommittedLeaderId<NodeId>) -> Option<LogId> {
+    fn known_start_of(&self, leader: LeaderId) -> Option<LogId> {
         match self.position_of(leader)? {
             0 => None,
             position => self.0.get(position).copied(),
         }
     }
 
-    fn position_of(&self, leader: CommittedLeaderId<NodeId>) -> Option<usize> {
+    fn position_of(&self, leader: LeaderId) -> Option<usize> {
         self.0
             .binary_search_by_key(&leader, |first| first.leader_id)
             .ok()
@@ -130,9 +129,10 @@ impl LeaderHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::new_log_id;
 
     fn log_id(term: u64, index: u64) -> LogId {
-        LogId::new(CommittedLeaderId::new(term, 1), index)
+        new_log_id(term, 1, index)
     }
 
     /// Returns the history of a log with `entries`, which are pairs of term and index.

@@ -25,7 +25,7 @@ use crate::log::history::{LogHistory, fingerprint_of};
 use crate::log::leaders::LeaderHistory;
 use crate::log::witness::{WitnessFile, WitnessRecord};
 use crate::type_config::Entry;
-use crate::types::{LogId, Vote, next_index};
+use crate::types::{LOWEST_LOG_ID, LogId, Vote, next_index};
 
 /// Maximum number of log entries that one batch removes.
 const LOG_REMOVE_BATCH: usize = 256;
@@ -81,7 +81,7 @@ pub(crate) fn load(
     if next_index(purged) > next_index(applied) {
         return Err(DbError::Damaged(format!(
             "log entries up to {} were removed, but the applied state ends before",
-            purged.unwrap_or_default()
+            purged.unwrap_or(LOWEST_LOG_ID)
         )));
     }
 
@@ -103,8 +103,8 @@ pub(crate) fn load(
     if next_index(last_scanned) < next_index(highest_stored) {
         return Err(DbError::Damaged(format!(
             "log entries up to {} are missing, after {}",
-            highest_stored.unwrap_or_default(),
-            last_scanned.unwrap_or_default()
+            highest_stored.unwrap_or(LOWEST_LOG_ID),
+            last_scanned.unwrap_or(LOWEST_LOG_ID)
         )));
     }
 
@@ -139,7 +139,7 @@ fn load_committed(
     if next_index(committed) > next_index(last).max(next_index(applied)) {
         return Err(DbError::Damaged(format!(
             "committed entry {} is missing from the log",
-            committed.unwrap_or_default()
+            committed.unwrap_or(LOWEST_LOG_ID)
         )));
     }
 

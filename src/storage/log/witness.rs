@@ -14,10 +14,9 @@
 //! node that was killed could treat committed entries as replaceable.
 //!
 //! ```text
-//! first half: length of the content (2, big endian) ‖ content: `state_machine::codec` of `WitnessRecord`
-//! ‖ SHA-256 of both ‖ zeros up to 256 bytes
-//! second half: the same with the committed `LogId`, or zeros
-//! ```
+//! first half: length of the content (2, big endian) ‖ content: `state_machine::codec` of
+//! `WitnessRecord` ‖ SHA-256 of both ‖ zeros up to 256 bytes second half: the same with the
+//! committed `LogId`, or zeros ```
 //!
 //! The file has nothing to do with a witness member, which Keswick doesn't have.
 
@@ -33,7 +32,7 @@ use sha2::{Digest, Sha256};
 
 use crate::dir::{self, DirError};
 use crate::error::DbError;
-use crate::types::{LogId, Vote};
+use crate::types::{LOWEST_LOG_ID, LogId, Vote};
 
 /// Size of each of the two parts of the file. Both fit in one sector, which a disk writes
 /// atomically.
@@ -110,7 +109,7 @@ impl WitnessFile {
         if found.last < self.record.last {
             return Err(DbError::Damaged(format!(
                 "log entries acknowledged by this node are missing, up to {}",
-                self.record.last.unwrap_or_default()
+                self.record.last.unwrap_or(LOWEST_LOG_ID)
             )));
         }
         Ok(())
@@ -212,7 +211,7 @@ fn content(bytes: &[u8; PART_BYTES]) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use openraft::CommittedLeaderId;
+    use crate::types::new_log_id;
 
     use super::*;
 
@@ -228,11 +227,11 @@ mod tests {
         assert_eq!(witness.record, WitnessRecord::default());
         let record = WitnessRecord {
             vote: Some(Vote::new(7, u64::MAX)),
-            last: Some(LogId::new(CommittedLeaderId::new(7, u64::MAX), u64::MAX)),
+            last: Some(new_log_id(7, u64::MAX, u64::MAX)),
         };
         witness.advance(&record).expect("write");
         assert_eq!(read_record(&path), record);
-        let committed = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
+        let committed = new_log_id(u64::MAX, u64::MAX, u64::MAX);
         witness.record_committed(&committed).expect("write");
         witness.rewind(&WitnessRecord::default()).expect("write");
         assert_eq!(read_record(&path), WitnessRecord::default());

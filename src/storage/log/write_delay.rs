@@ -1,7 +1,7 @@
 //! Measures how long it takes to store votes and log entries.
 //!
-//! openraft handles no message while it waits for a disk. A node with a slow disk therefore seems
-//! to be down, unless the timeouts allow for the delay.
+//! openraft handles no message while it waits for a vote or a committed entry to become durable. A
+//! node with a slow disk therefore seems to be down, unless the timeouts allow for the delay.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

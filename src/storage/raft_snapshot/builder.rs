@@ -15,12 +15,12 @@ use openraft::RaftSnapshotBuilder;
 use tokio::time::Instant;
 
 use crate::disk::Disk;
-use crate::error::{DbError, RaftOperation};
+use crate::error::DbError;
 use crate::executor::JobKind;
 use crate::raft_snapshot::store::RaftSnapshotStore;
+use crate::raft_snapshot_file::RaftSnapshotFile;
 use crate::state::applied::AppliedState;
 use crate::type_config::{Snapshot, TypeConfig};
-use crate::types::StorageError;
 
 const ACTION: &str = "write a snapshot";
 
@@ -95,9 +95,9 @@ impl SnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        self.build_with_retries()
-            .await
-            .map_err(RaftOperation::WriteSnapshot.error_mapper())
+    type SnapshotData = RaftSnapshotFile;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        self.build_with_retries().await.map_err(io::Error::other)
     }
 }

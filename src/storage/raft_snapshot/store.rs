@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use crate::dir::{self, DataDir, DirError};
 use crate::error::DbError;
 use crate::hooks::{DiskFile, DiskHooks, Step};
-use crate::raft_snapshot_file::RaftSnapshotFile;
+use crate::raft_snapshot_file::{RaftSnapshotFile, snapshot_name};
 use crate::state::applied::AppliedState;
 use crate::type_config::Snapshot;
 use crate::types::{LogId, SnapshotMeta, next_index};
@@ -107,7 +107,6 @@ impl RaftSnapshotStore {
         let meta = SnapshotMeta {
             last_log_id: applied.last_applied,
             last_membership: applied.membership.clone(),
-            snapshot_id: name_of(applied.last_applied),
         };
 
         let temporary = self.create_temporary()?;
@@ -208,7 +207,7 @@ impl RaftSnapshotStore {
             .map_err(DbError::io("sync a snapshot"))?;
         self.hooks.reached(Step::SnapshotSynced);
 
-        let name = name_of(meta.last_log_id);
+        let name = snapshot_name(meta.last_log_id);
         let path = self.path.join(format!("{name}.{EXTENSION}"));
         std::fs::rename(file.path(), &path).map_err(DbError::io("rename a snapshot"))?;
         file.keep();
@@ -257,17 +256,9 @@ impl StoredSnapshot {
     fn snapshot(&self) -> Snapshot {
         Snapshot {
             meta: self.meta.clone(),
-            snapshot: Box::new(self.file.clone()),
+            snapshot: self.file.clone(),
         }
     }
-}
-
-/// Returns the name of the Raft snapshot that ends at `last`. Names are the same on all nodes and
-/// sort by log index.
-fn name_of(last: Option<LogId>) -> String {
-    let leader = last.unwrap_or_default().leader_id;
-    let next = next_index(last);
-    format!("{next:020}-{}-{:016x}", leader.term, leader.node_id)
 }
 
 /// Removes the temporary files that a crash has left.

@@ -5,6 +5,10 @@
 //! the newest entries first, and purging writes the purged position and then removes the oldest
 //! entries first.
 //!
+//! A leader sends new entries to its followers during its own fsync, so the followers alone can
+//! commit them. Every node still applies an entry only once it is durable on its own disk, see
+//! [`LogStore::save_committed`].
+//!
 //! Each change also updates the [witness file](crate::log::witness) and the
 //! [log mirror](crate::log::mirror), which a start uses to detect and repair lost data.
 //!
@@ -12,9 +16,7 @@
 //! `next_index` returns the index after a log ID, or 0 for `None`. Calls of `reached(Step::…)` do
 //! nothing in a server. They let tests stop between two steps.
 
-use std::fmt::Debug;
 use std::io;
-use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,8 +24,9 @@ use std::time::Duration;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::MinimumRelease;
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogState, OptionalSend};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -31,7 +34,7 @@ use crate::clean_mark::DiskCleanupTracker;
 use crate::db::Tables;
 use crate::db::table::Batch;
 use crate::disk::Disk;
-use crate::error::{DbError, RaftOperation};
+use crate::error::DbError;
 use crate::hooks::Step;
 use crate::log::history::{LogHistory, fingerprint_of};
 use crate::log::mirror::{LogMirror, MirrorRecords};
@@ -47,7 +50,7 @@ use crate::stores::log_reader::LogReader;
 use crate::stores::recent_entries::RecentEntries;
 use crate::stores::state::AppliedWatch;
 use crate::type_config::{Entry, TypeConfig};
-use crate::types::{LogId, NodeId, StorageError, Vote, next_index};
+use crate::types::{LOWEST_LOG_ID, LogId, Vote, next_index};
 
 /// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other
 /// writes barely wait.
@@ -58,7 +61,6 @@ const LOG_FREE_PAUSE: Duration = Duration::from_millis(5);
 
 /// The Raft log. There is one instance, which openraft owns.
 pub struct LogStore {
-    node_id: NodeId,
     disk: Disk,
     witness: Arc<WitnessFile>,
     positions: LogPositions,
@@ -71,6 +73,9 @@ pub struct LogStore {
     /// First log index that has not been purged (see [`LogPositions::purged`]). Shared with the
     /// readers.
     first_index: Arc<AtomicU64>,
+    /// First index of the latest append, and a channel that closes when its fsync has ended.
+    /// Earlier appends are durable, because the disk thread writes nothing during an fsync.
+    latest_append: Option<(u64, oneshot::Receiver<()>)>,
     /// Task that deletes purged entries.
     removal: Option<JoinHandle<()>>,
     /// Trace contexts of proposals, so that their appends appear in their traces.
@@ -85,7 +90,6 @@ pub struct LogStore {
 
 /// Arguments of [`LogStore::new`].
 pub(crate) struct LogStoreParts {
-    pub(crate) node_id: NodeId,
     pub(crate) write_delay: WriteDelay,
     pub(crate) disk: Disk,
     pub(crate) witness: WitnessFile,
@@ -129,7 +133,6 @@ impl EncodedEntries {
 impl LogStore {
     pub(crate) fn new(parts: LogStoreParts) -> Self {
         let LogStoreParts {
-            node_id,
             write_delay,
             disk,
             witness,
@@ -142,7 +145,6 @@ impl LogStore {
         } = parts;
 
         Self {
-            node_id,
             disk,
             witness: Arc::new(witness),
             positions,
@@ -151,19 +153,13 @@ impl LogStore {
             state,
             strict: true,
             first_index: Arc::new(AtomicU64::new(next_index(positions.purged))),
+            latest_append: None,
             removal: None,
             traced,
             write_delay,
             history,
             cleanup_tracker,
         }
-    }
-
-    /// Returns whether the stored vote names this node as the elected leader.
-    pub(crate) fn was_leader(&self) -> bool {
-        let names_this_leader =
-            |vote: &Vote| vote.committed && vote.leader_id.node_id == self.node_id;
-        self.positions.vote.as_ref().is_some_and(names_this_leader)
     }
 
     /// Disables the invariant checks for openraft's test suite, which purges unapplied entries and
@@ -176,11 +172,13 @@ impl LogStore {
         }
     }
 
-    fn reader(&self) -> LogReader {
+    /// Returns a reader of this log.
+    pub fn reader(&self) -> LogReader {
         LogReader {
             disk: self.disk.clone(),
             first_index: Arc::clone(&self.first_index),
             recent: self.recent.clone(),
+            history: self.history.clone(),
         }
     }
 
@@ -207,15 +205,15 @@ impl LogStore {
         }
     }
 
-    /// Appends `entries`, and returns as soon as they can be read. `callback` tells Raft when they
-    /// are durable.
+    /// Appends `entries`, and normally returns as soon as they can be read, after which a leader
+    /// sends them. `callback` tells Raft when they are durable.
     async fn append_entries(
         &mut self,
         entries: Vec<Entry>,
-        callback: LogFlushed<TypeConfig>,
+        callback: IOFlushed<TypeConfig>,
     ) -> Result<(), DbError> {
-        let Some(last) = entries.last() else {
-            callback.log_io_completed(Ok(()));
+        let Some((first, last)) = entries.first().zip(entries.last()) else {
+            callback.io_completed(Ok(()));
             return Ok(());
         };
 
@@ -245,6 +243,9 @@ impl LogStore {
             mirrored,
         } = EncodedEntries::new(&entries)?;
 
+        let has_membership = entries
+            .iter()
+            .any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
         let oldest_root_epoch = entries.iter().filter_map(oldest_epoch).min();
         let cleanup_tracker = self.cleanup_tracker.clone();
         let disk = self.disk.clone();
@@ -261,21 +262,41 @@ impl LogStore {
         let on_durable = self.durable_write_callback(positions, Step::EntriesSynced, update_mirror);
         let append_spans = self.traced.start_append_spans(&entries);
         let write_delay = self.write_delay.clone();
+        let (syncing, synced) = oneshot::channel();
         let started = Instant::now();
         let acknowledge = move |outcome: Result<(), DbError>| {
             let outcome = on_durable(outcome);
             append_spans.finish();
             write_delay.record(started.elapsed());
-            callback.log_io_completed(outcome.map_err(io::Error::other));
+            drop(syncing);
+            callback.io_completed(outcome.map_err(io::Error::other));
         };
 
-        // This returns as soon as the entries can be read. `acknowledge` runs after the fsync.
+        // Wait until the entries can be read. A truncation could otherwise share their fsync, after
+        // which `acknowledge` would put the removed entries into the mirror and the witness file.
         self.disk.write_then(write, acknowledge).await?;
 
+        self.latest_append = Some((first.log_id.index, synced));
         self.positions = positions;
         self.history.record_appended(fingerprints);
         self.cache_appended(entries, sizes);
+
+        // Keep a membership from leaving before its fsync. If a power cut took a demotion from the
+        // leader alone, that node would need the vote of the demoted one, whose log is longer, and
+        // which no longer campaigns.
+        if has_membership {
+            self.until_durable(next_index(positions.last)).await;
+        }
         Ok(())
+    }
+
+    /// Waits until the fsync of all entries before the index `end` has ended. If it has failed, the
+    /// storage is marked as failed.
+    async fn until_durable(&mut self, end: u64) {
+        if let Some((_, synced)) = self.latest_append.take_if(|(first, _)| *first < end) {
+            // Ignore the error, which is how the channel closes.
+            let _ = synced.await;
+        }
     }
 
     /// Keeps the appended `entries` and their encoded `sizes` in memory.
@@ -311,35 +332,28 @@ impl LogStore {
         Ok(())
     }
 
-    /// Removes the entry `start` and all later entries.
-    async fn remove_from(&mut self, start: LogId) -> Result<(), DbError> {
-        let Some(newest) = self.positions.last.filter(|last| last.index >= start.index) else {
+    /// Removes the entries after `last`, or all entries if it is `None`.
+    async fn remove_after(&mut self, last: Option<LogId>) -> Result<(), DbError> {
+        let start = next_index(last);
+        let Some(newest) = self.positions.last.filter(|last| last.index >= start) else {
             return Ok(());
         };
         self.disk.ensure_healthy()?;
 
         let committed = self.history.last_committed();
-        if self.strict && start.index < next_index(committed) {
+        if self.strict && start < next_index(committed) {
             return Err(DbError::Contradiction(format!(
                 "cannot remove entry {start}: {} is committed",
-                committed.unwrap_or_default()
+                committed.unwrap_or(LOWEST_LOG_ID)
             )));
         }
 
-        // Find the entry before `start`, which becomes the last one. It may have been purged.
-        let last = match start.index.checked_sub(1) {
-            Some(index) if index >= self.first_index.load(Ordering::Acquire) => {
-                let entry = self.reader().entry_at(index).await?;
-                entry.map(|entry| entry.log_id)
-            }
-            _ => self.positions.purged,
-        };
         let positions = LogPositions {
-            last,
+            last: last.max(self.positions.purged),
             ..self.positions
         };
 
-        self.recent.truncate_from(start.index);
+        self.recent.truncate_from(start);
         let disk = self.disk.clone();
         let witness = Arc::clone(&self.witness);
         self.disk
@@ -347,13 +361,13 @@ impl LogStore {
                 // Lower the witness file's last log ID first. Otherwise a start after a crash would
                 // take the removed entries for lost data.
                 witness.rewind(&positions.witness_record())?;
-                disk.mirror().truncate_from(start.index);
-                remove_newest(&tables.log, start.index, newest.index)
+                disk.mirror().truncate_from(start);
+                remove_newest(&tables.log, start, newest.index)
             })
             .await?;
 
         self.positions = positions;
-        self.history.truncate_from(start.index);
+        self.history.truncate_from(start);
         self.disk.reached(Step::Truncated);
         Ok(())
     }
@@ -478,27 +492,10 @@ async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
     disk.reached(Step::PurgeRemoved);
 }
 
-impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
-        self.reader().try_get_log_entries(range).await
-    }
-
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError> {
-        self.reader().limited_get_log_entries(start, end).await
-    }
-}
-
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         Ok(LogState {
             last_purged_log_id: self.positions.purged,
             last_log_id: self.positions.last,
@@ -509,30 +506,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.reader()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let started = Instant::now();
         let result = self.store_vote(*vote).await;
         self.write_delay.record(started.elapsed());
-        result.map_err(RaftOperation::WriteVote.error_mapper())
+        result.map_err(io::Error::other)
     }
 
-    /// Returns the vote. A *committed* vote is one that a majority has granted. If this node was
-    /// the leader, its vote is returned as uncommitted. Otherwise openraft would resume leading at
-    /// startup without an election, and would reuse log IDs if the disk is an older copy of itself.
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let mut vote = self.positions.vote;
-        if self.was_leader()
-            && let Some(vote) = &mut vote
-        {
-            vote.committed = false;
-        }
-        Ok(vote)
-    }
-
-    /// Writes the committed log ID to the witness file, without an fsync. The write survives a
+    /// Waits until the committed entries are durable on this node, because openraft applies them
+    /// next. A node that had reported a deletion could otherwise lose it in a power cut, and use
+    /// the key again while it has no quorum. The wait also stops the heartbeats of a leader whose
+    /// disk hangs, so that it is replaced.
+    ///
+    /// Then writes the committed log ID to the witness file, without an fsync. The write survives a
     /// killed process. A power loss may undo it, and the next start then falls back to the last
     /// applied log ID, which is committed too.
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.until_durable(next_index(committed)).await;
+
         let record_committed = || {
             // Count this as a write in progress, so that a hanging disk is noticed.
             let _pending = self.disk.pending_writes().begin();
@@ -543,22 +534,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         self.disk
             .run_or_fail_storage("note what is committed", record_committed)
-            .map_err(RaftOperation::WriteLog.error_mapper())?;
+            .map_err(io::Error::other)?;
 
         self.positions.committed = committed;
         self.history.record_committed(committed);
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.positions.committed)
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<TypeConfig>,
-    ) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -566,19 +553,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries = entries.into_iter().collect();
         self.append_entries(entries, callback)
             .await
-            .map_err(RaftOperation::WriteLog.error_mapper())
+            .map_err(io::Error::other)
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.remove_from(log_id)
-            .await
-            .map_err(RaftOperation::WriteLog.error_mapper())
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.remove_after(last).await.map_err(io::Error::other)
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.remove_up_to(log_id)
-            .await
-            .map_err(RaftOperation::WriteLog.error_mapper())
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        self.remove_up_to(log_id).await.map_err(io::Error::other)
     }
 }
 

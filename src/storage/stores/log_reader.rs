@@ -1,6 +1,7 @@
 //! Reads entries of the Raft log, from the cache of the newest entries or from the database.
 
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,11 +10,12 @@ use keswick_base::limits::APPEND_BYTES_MAX;
 use openraft::{OptionalSend, RaftLogReader};
 
 use crate::disk::Disk;
-use crate::error::{DbError, RaftOperation};
+use crate::error::DbError;
+use crate::log::history::LogHistory;
 use crate::log::table::{parse_entry, parse_index};
 use crate::stores::recent_entries::RecentEntries;
 use crate::type_config::{Entry, TypeConfig};
-use crate::types::StorageError;
+use crate::types::Vote;
 
 /// Reads the Raft log concurrently with its writer.
 #[derive(Clone)]
@@ -22,6 +24,7 @@ pub struct LogReader {
     /// First log index that has not been purged. The writer updates it.
     pub(super) first_index: Arc<AtomicU64>,
     pub(super) recent: RecentEntries,
+    pub(super) history: LogHistory,
 }
 
 impl LogReader {
@@ -52,33 +55,27 @@ impl LogReader {
             })
             .await
     }
-
-    pub(super) async fn entry_at(&self, index: u64) -> Result<Option<Entry>, DbError> {
-        // A limit of 0 bytes still returns one entry.
-        let mut found = self.entries(index, index.saturating_add(1), 0).await?;
-        Ok(found.pop())
-    }
 }
 
 impl RaftLogReader<TypeConfig> for LogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         let (start, end) = bounds(&range);
         self.entries(start, end, usize::MAX)
             .await
-            .map_err(RaftOperation::ReadLog.error_mapper())
+            .map_err(io::Error::other)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.history.vote())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.entries(start, end, APPEND_BYTES_MAX)
             .await
-            .map_err(RaftOperation::ReadLog.error_mapper())
+            .map_err(io::Error::other)
     }
 }
 

@@ -103,14 +103,14 @@ impl CachedEntry {
 
 #[cfg(test)]
 mod tests {
-    use openraft::{CommittedLeaderId, EntryPayload};
+    use crate::types::new_log_id;
+    use openraft::EntryPayload;
 
     use super::*;
-    use crate::types::LogId;
 
     fn entry(index: u64) -> Entry {
         Entry {
-            log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+            log_id: new_log_id(1, 1, index),
             payload: EntryPayload::Blank,
         }
     }

@@ -5,20 +5,22 @@
 //! until it is updated. Calls of `reached(Step::…)` do nothing in a server. They let tests stop
 //! between two steps.
 
+use std::io;
 use std::sync::Arc;
 
+use futures_util::{Stream, TryStreamExt as _};
 use keswick_base::tasks::published::Published;
 use keswick_base::version::VERSION;
 use keswick_state_machine::{
     LoggedCommand, MinimumRelease, Op, PolicyChanges, Proposal, Reply, VersionChanges,
 };
-use openraft::storage::RaftStateMachine;
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
 use crate::disk::{Disk, FailureReason};
-use crate::error::{DbError, RaftOperation};
+use crate::error::DbError;
 use crate::hooks::Step;
 use crate::log::traced::TracedProposals;
 use crate::raft_snapshot::builder::SnapshotBuilder;
@@ -28,7 +30,7 @@ use crate::state::applied::{AppliedState, RecordChanges};
 use crate::state::table::LoadedState;
 use crate::state::writer::StateWriter;
 use crate::type_config::{Entry, Snapshot, TypeConfig};
-use crate::types::{LogId, SnapshotMeta, StorageError, StoredMembership, next_index};
+use crate::types::{LogId, SnapshotMeta, StoredMembership, next_index};
 
 /// The release required to apply the next log entry, or `None` if no upgrade is needed.
 pub(crate) type RequiredRelease = Option<MinimumRelease>;
@@ -154,6 +156,17 @@ impl StateStore {
             strict: false,
             ..self
         }
+    }
+
+    /// Applies `entries` as openraft does, but without responders.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the entries can't be applied or stored.
+    #[cfg(any(test, feature = "test-util"))]
+    pub async fn apply_all(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+        let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
+        self.apply(futures_util::stream::iter(entries)).await
     }
 
     pub(crate) fn published(&self) -> Published<AppliedState> {
@@ -295,22 +308,31 @@ impl StateStore {
 }
 
 impl RaftStateMachine<TypeConfig> for StateStore {
+    type SnapshotData = RaftSnapshotFile;
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.publisher.published.load_full();
         Ok((applied.last_applied, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Reply>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let entries = entries.into_iter().collect();
-        self.apply_or_halt(entries)
+        let (entries, responders): (Vec<_>, Vec<_>) = entries.try_collect().await?;
+        let replies = self
+            .apply_or_halt(entries)
             .await
-            .map_err(RaftOperation::WriteState.error_mapper())
+            .map_err(io::Error::other)?;
+
+        // Respond only now that readers see the new state.
+        for (responder, reply) in responders.into_iter().zip(replies) {
+            if let Some(responder) = responder {
+                responder.send(reply);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -322,27 +344,17 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshotFile>, StorageError> {
-        let snapshot_store = Arc::clone(&self.snapshot_store);
-        self.disk
-            .blocking()
-            .run("receive a snapshot", move || snapshot_store.receive())
-            .await
-            .map(Box::new)
-            .map_err(RaftOperation::WriteSnapshot.error_mapper())
-    }
-
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        snapshot: Box<RaftSnapshotFile>,
-    ) -> Result<(), StorageError> {
-        self.install(meta.clone(), *snapshot)
+        snapshot: RaftSnapshotFile,
+    ) -> io::Result<()> {
+        self.install(meta.clone(), snapshot)
             .await
-            .map_err(RaftOperation::WriteSnapshot.error_mapper())
+            .map_err(io::Error::other)
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.snapshot_store.current())
     }
 }

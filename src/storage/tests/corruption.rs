@@ -45,7 +45,7 @@ async fn filled_storage(path: &Path) -> Storage {
     storage.log.save_vote(&Vote::new(2, 4)).await.expect("vote");
     storage
         .log
-        .truncate(log_id(1, 120))
+        .truncate_after(Some(log_id(1, 119)))
         .await
         .expect("truncate");
     for start in (120..200).step_by(20) {
@@ -343,7 +343,7 @@ async fn an_outdated_or_corrupted_mirror_is_replaced() {
 
     storage
         .log
-        .truncate(log_id(2, 202))
+        .truncate_after(Some(log_id(2, 201)))
         .await
         .expect("truncate");
     commit(&mut storage, entries(3, 202..210)).await;

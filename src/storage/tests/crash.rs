@@ -393,7 +393,11 @@ async fn write_a_log(crashes: &Arc<CrashHooks>) -> BTreeMap<u64, State> {
         acknowledged.vote = Some(Vote::new(2, 2));
         acknowledged.last = Some(log_id(1, 22));
     });
-    storage.log.truncate(log_id(1, 23)).await.expect("truncate");
+    storage
+        .log
+        .truncate_after(Some(log_id(1, 22)))
+        .await
+        .expect("truncate");
     crashes.commit(&mut storage, entries(2, 23..40)).await;
 
     build_snapshot(&mut storage).await;
@@ -526,7 +530,7 @@ async fn commit_only(storage: &mut Storage, entries: Vec<Entry>) {
         .await
         .expect("append");
     storage.log.save_committed(last).await.expect("committed");
-    storage.state.apply(entries).await.expect("apply");
+    storage.state.apply_all(entries).await.expect("apply");
 }
 
 #[tokio::test]

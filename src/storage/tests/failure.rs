@@ -66,12 +66,16 @@ async fn assert_nothing_is_acknowledged_after(break_disk: impl FnOnce(&FailingDi
     *disk.write.lock().expect("lock") = None;
     *disk.fsync.lock().expect("lock") = None;
     let mut refusals = vec![
-        storage.log.blocking_append([entry(1, 8)]).await,
+        storage
+            .log
+            .blocking_append([entry(1, 8)])
+            .await
+            .map_err(io::Error::other),
         storage.log.save_vote(&Vote::new(2, 2)).await,
         storage.log.save_committed(Some(log_id(1, 8))).await,
-        storage.log.truncate(log_id(1, 5)).await,
+        storage.log.truncate_after(Some(log_id(1, 4))).await,
         storage.log.purge(log_id(1, 5)).await,
-        storage.state.apply([entry(1, 8)]).await.map(drop),
+        storage.state.apply_all([entry(1, 8)]).await.map(drop),
     ];
     let mut builder = storage.state.get_snapshot_builder().await;
     refusals.push(
@@ -127,14 +131,14 @@ async fn a_subscriber_receives_no_changes_that_failed_to_be_stored() {
         ..Member::default()
     };
     let voters = vec![BTreeSet::from([1])];
-    let membership = Membership::new(voters, BTreeMap::from([(1, member)]));
+    let membership = Membership::new(voters, BTreeMap::from([(1, member)])).expect("a membership");
     let too_large = Entry {
         log_id: log_id(1, 4),
         payload: EntryPayload::Membership(membership),
     };
     storage
         .state
-        .apply([entry(1, 3), too_large])
+        .apply_all([entry(1, 3), too_large])
         .await
         .map(drop)
         .expect("applied");
@@ -153,7 +157,7 @@ async fn a_vote_is_not_given_if_it_is_not_durable() {
         .save_vote(&Vote::new(1, 1))
         .await
         .expect_err("vote given");
-    assert_eq!(storage.log.read_vote().await.expect("vote"), None);
+    assert_eq!(storage.log.reader().read_vote().await.expect("vote"), None);
 }
 
 #[tokio::test]

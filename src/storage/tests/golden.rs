@@ -50,7 +50,7 @@ fn membership() -> Membership<NodeId, Member> {
     };
     let nodes = BTreeMap::from([(1, member("one")), (u64::MAX, member("two"))]);
     let joint = vec![BTreeSet::from([1]), BTreeSet::from([1, u64::MAX])];
-    Membership::new(joint, nodes)
+    Membership::new(joint, nodes).expect("a membership")
 }
 
 #[tokio::test]
@@ -104,14 +104,15 @@ async fn recorded_encodings_stay_readable() {
             last: Some(position),
         },
     );
-    golden.check(
-        "snapshot description",
-        SnapshotMeta {
-            last_log_id: Some(position),
-            last_membership: stored_membership,
-            snapshot_id: "name".to_owned(),
-        },
-    );
+    // openraft reads the fields that `encode_header` writes.
+    let description = (Some(position), stored_membership.clone(), "name".to_owned());
+    golden.check("snapshot description", description);
+    let meta = SnapshotMeta {
+        last_log_id: Some(position),
+        last_membership: stored_membership,
+    };
+    let stored = unhex(&golden.stored["snapshot description"]);
+    assert_eq!(decode::<SnapshotMeta>(&stored).expect("decoded"), meta);
 
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());

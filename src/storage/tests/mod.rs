@@ -2,6 +2,7 @@
 
 mod corruption;
 mod crash;
+mod early_replication;
 mod failure;
 mod golden;
 mod large_changes;
@@ -26,7 +27,8 @@ use keswick_state_machine::{
     Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, State,
 };
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
+use openraft::type_config::alias::EntryPayloadOf;
+use openraft::{EntryPayload, Membership, RaftLogReader};
 
 use super::*;
 
@@ -46,10 +48,10 @@ fn open_error_message(path: &Path) -> String {
 }
 
 fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, 1), index)
+    new_log_id(term, 1, index)
 }
 
-fn command(index: u64, op: Op) -> EntryPayload<TypeConfig> {
+fn command(index: u64, op: Op) -> EntryPayloadOf<TypeConfig> {
     let command = Command {
         proposals: vec![Proposal {
             request_id: u128::from(index),
@@ -80,7 +82,10 @@ fn key(sealed_bytes: usize) -> KeyRecord {
 /// repeatable way.
 fn entry(term: u64, index: u64) -> Entry {
     let payload = match index {
-        0 => EntryPayload::Membership(Membership::new(vec![BTreeSet::from([1, 2, 3])], ())),
+        0 => EntryPayload::Membership(Membership::new_with_defaults(
+            vec![BTreeSet::from([1, 2, 3])],
+            [],
+        )),
         1 => command(
             index,
             Op::Bootstrap {
@@ -124,10 +129,11 @@ async fn apply_rest(storage: &mut Storage) {
     let start = last.map_or(0, |last| last.index + 1);
     let rest = storage
         .log
+        .reader()
         .try_get_log_entries(start..)
         .await
         .expect("entries");
-    storage.state.apply(rest).await.expect("apply");
+    storage.state.apply_all(rest).await.expect("apply");
     // Store the state now, so that no background write interferes with the next step.
     storage.state.writer().store().await.expect("store");
 }
@@ -167,11 +173,16 @@ async fn content(storage: &mut Storage) -> Content {
         .await
         .expect("snapshot");
     Content {
-        vote: storage.log.read_vote().await.expect("vote"),
+        vote: storage.log.reader().read_vote().await.expect("vote"),
         committed: storage.log.read_committed().await.expect("committed"),
         purged: log.last_purged_log_id,
         last: log.last_log_id,
-        entries: storage.log.try_get_log_entries(..).await.expect("entries"),
+        entries: storage
+            .log
+            .reader()
+            .try_get_log_entries(..)
+            .await
+            .expect("entries"),
         state: applied.state.clone(),
         applied: applied.last_applied,
         membership: applied.membership.clone(),
@@ -214,7 +225,11 @@ async fn stored_data_survives_each_restart() {
         .expect("append");
     storage = reopen_and_compare(path, storage).await;
 
-    storage.log.truncate(log_id(1, 63)).await.expect("truncate");
+    storage
+        .log
+        .truncate_after(Some(log_id(1, 62)))
+        .await
+        .expect("truncate");
     storage = reopen_and_compare(path, storage).await;
 
     commit(&mut storage, entries(2, 63..80)).await;
@@ -278,9 +293,9 @@ async fn reads_for_replication_are_bounded_and_never_empty() {
 
 async fn assert_reads_are_bounded(storage: &mut Storage, all: &[Entry]) {
     // Each entry has two fifths of the limit. The third exceeds it, and is the last one returned.
-    let limited = storage.log.limited_get_log_entries(1, 6).await;
+    let limited = storage.log.reader().limited_get_log_entries(1, 6).await;
     assert_eq!(limited.expect("read"), all[1..4]);
-    let last = storage.log.limited_get_log_entries(5, 6).await;
+    let last = storage.log.reader().limited_get_log_entries(5, 6).await;
     assert_eq!(last.expect("read"), all[5..]);
     let mut reader = storage.log.get_log_reader().await;
     let middle = reader.try_get_log_entries(2..=3).await;
@@ -312,17 +327,21 @@ async fn a_log_with_a_gap_is_rejected() {
         .await
         .expect("append");
 
-    storage.state.apply(entries(2, 0..2)).await.expect("apply");
+    storage
+        .state
+        .apply_all(entries(2, 0..2))
+        .await
+        .expect("apply");
     for wrong in [entry(2, 1), entry(2, 3)] {
         let error = storage
             .state
-            .apply([wrong])
+            .apply_all([wrong])
             .await
             .expect_err("a gap")
             .to_string();
         assert!(error.contains("the next index is 2"), "{error}");
     }
-    storage.state.apply([entry(2, 2)]).await.expect("apply");
+    storage.state.apply_all([entry(2, 2)]).await.expect("apply");
 }
 
 #[tokio::test]
@@ -397,7 +416,12 @@ async fn a_purge_does_not_wait_for_the_deletions_of_the_previous_purge() {
     );
     storage.log.wait_for_purged_deletion().await;
     assert_eq!(deletions.0.load(Ordering::SeqCst), 2);
-    let remaining = storage.log.try_get_log_entries(..).await.expect("entries");
+    let remaining = storage
+        .log
+        .reader()
+        .try_get_log_entries(..)
+        .await
+        .expect("entries");
     assert_eq!(remaining.len(), 49);
 }
 
@@ -438,7 +462,7 @@ async fn sled_creates_no_blob_files() {
             }],
             _ => vec![entry],
         };
-        storage.state.apply(applied).await.expect("apply");
+        storage.state.apply_all(applied).await.expect("apply");
     }
     let key_count = storage.handle.applied().load().state.counts().keys;
     assert_eq!(key_count as u64, KEY_COUNT);

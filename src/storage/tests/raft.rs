@@ -7,7 +7,7 @@ use openraft::{Config, Raft};
 use super::*;
 use crate::test_voter::FakeVoter;
 
-async fn start(storage: Storage) -> Raft<TypeConfig> {
+async fn start(storage: Storage) -> Raft<TypeConfig, StateStore> {
     let config = Config {
         max_in_snapshot_log_to_keep: 10,
         ..Config::default()

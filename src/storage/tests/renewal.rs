@@ -369,7 +369,7 @@ async fn votes_are_written_while_a_renewal_waits_for_the_state() {
         release.send(()).expect("test");
     };
 
-    let all = async { tokio::join!(state.apply([late]), renewal.finish(), store_votes) };
+    let all = async { tokio::join!(state.apply_all([late]), renewal.finish(), store_votes) };
     let (applied, renewed, ()) = tokio::time::timeout(Duration::from_secs(60), all)
         .await
         .expect("votes wait for the state");

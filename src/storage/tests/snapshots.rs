@@ -70,7 +70,7 @@ async fn an_installed_snapshot_replaces_everything_before_it() {
 
     follower
         .state
-        .install_snapshot(&snapshot.meta, Box::new(received))
+        .install_snapshot(&snapshot.meta, received)
         .await
         .expect("install");
     assert!(
@@ -133,7 +133,7 @@ async fn corrupted_and_mismatched_snapshots_are_rejected_and_change_nothing() {
         received.verify(&snapshot.meta).expect_err("damaged");
         follower
             .state
-            .install_snapshot(&snapshot.meta, Box::new(received))
+            .install_snapshot(&snapshot.meta, received)
             .await
             .expect_err("damaged");
     }
@@ -189,7 +189,7 @@ async fn a_restart_discards_a_partial_snapshot_and_accepts_the_next() {
     let received = send(&snapshot, &restarted.handle);
     restarted
         .state
-        .install_snapshot(&snapshot.meta, Box::new(received))
+        .install_snapshot(&snapshot.meta, received)
         .await
         .expect("install");
     restarted.log.purge(log_id(2, 99)).await.expect("purge");
@@ -332,7 +332,7 @@ async fn the_log_is_not_removed_before_the_snapshot_is_installed() {
     log.blocking_append(entries(1, 0..10))
         .await
         .expect("append");
-    let received = Box::new(send(&snapshot, &handle));
+    let received = send(&snapshot, &handle);
 
     // Start the purge first. It must wait for the installation.
     {

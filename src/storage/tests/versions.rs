@@ -222,7 +222,7 @@ async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
     let Storage {
         mut state, handle, ..
     } = storage;
-    let apply_task = task::spawn(async move { state.apply(all).await });
+    let apply_task = task::spawn(async move { state.apply_all(all).await });
     handle.until_outdated().await;
     let required = MinimumRelease::of(TEST_ONLY_LEVEL);
     assert_eq!(handle.required_update(), required);

@@ -10,12 +10,12 @@
 use std::time::Duration;
 
 use keswick_storage::Vote;
+use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
 use super::{CampaignController, ElectionStep};
 use crate::election::pre_vote::Electorate;
-use crate::error::ClusterError;
 
 /// Time that the other voters get to notice the exit, before the first one asks for their votes.
 const FIRST_CANDIDATE_DELAY: Duration = Duration::from_millis(2);
@@ -125,19 +125,6 @@ impl CampaignController {
                 ElectionStep::Wait(pause)
             }
             step => step,
-        }
-    }
-
-    /// Makes Raft forget a leader that has exited, by moving it to the next term, because openraft
-    /// grants no vote during the lease. Does nothing if no exit was observed or if the leader has
-    /// been silent for so long that openraft's lease has run out by itself.
-    pub(super) async fn forget_exited_leader(&self) -> Result<(), ClusterError> {
-        let vote = self.0.raft.metrics().borrow().vote;
-        let is_within_lease_time = self.time_since_leader_contact() < self.0.timing.lease;
-        if is_within_lease_time && self.has_leader_exited(vote) {
-            self.forget_leader_of(vote.leader_id.term + 1).await
-        } else {
-            Ok(())
         }
     }
 }

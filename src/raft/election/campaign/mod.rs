@@ -1,8 +1,7 @@
 //! Decides when this node campaigns for leadership, and when it steps down as leader.
 //!
-//! openraft 0.9 starts elections on its own timer and without a pre-vote. A node that was
-//! partitioned would return with a later term and force the leader to step down, and a node that
-//! the other nodes can't reach could become leader. The election timer of openraft is therefore
+//! openraft's own pre-vote would elect a node that the other nodes can't reach, or a copy of a
+//! member, and its timer doesn't allow for slow disks. The election timer of openraft is therefore
 //! disabled. This node campaigns when it has not heard from a leader for long enough and a majority
 //! would vote for it ([`crate::election::pre_vote`]).
 //!
@@ -32,9 +31,10 @@ use keswick_base::cluster_error::LocalFailure;
 use keswick_base::limits::PAUSE_MIN;
 use keswick_base::recent_events::RecentEvents;
 use keswick_base::tasks::backoff::{exponential_backoff, random_up_to};
-use keswick_storage::{LogId, Member, NodeId, Vote, WriteDelay};
-use openraft::raft::AppendEntriesRequest;
-use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
+use keswick_storage::{NodeId, TypeConfig, Vote, WriteDelay, new_log_id};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::Instant;
@@ -211,7 +211,7 @@ impl CampaignController {
     /// Steps down if this node is the leader, and never campaigns again.
     pub(crate) async fn retire(&self) {
         self.0.is_retired.store(true, Ordering::SeqCst);
-        if self.0.raft.metrics().borrow().state == ServerState::Leader {
+        if self.0.raft.metrics().borrow_watched().state == ServerState::Leader {
             // Ignore the error: it means that Raft has stopped, which is reported elsewhere.
             let _ = self.forget_leader().await;
         }
@@ -221,7 +221,7 @@ impl CampaignController {
         self.0.is_retired.load(Ordering::SeqCst)
     }
 
-    /// Waits until Raft has finished its current disk writes, and returns this node's vote, or
+    /// Waits until Raft has stored its vote, and returns it, or
     /// `None` if Raft has ended. The vote in Raft's metrics is older while a write is in progress.
     async fn stored_vote(&self) -> Option<Vote> {
         self.0
@@ -231,9 +231,12 @@ impl CampaignController {
             .ok()
     }
 
-    /// Returns whether this node's vote is still `vote`, and the leader is still silent.
+    /// Returns whether this node still votes for the node and term of `vote`, and the leader is
+    /// still silent.
     async fn is_election_due(&self, vote: Vote) -> bool {
-        self.stored_vote().await == Some(vote) && self.is_lease_over()
+        // Ignore `committed`. A restarted leader has it on its disk, but not in Raft's memory.
+        let stored = self.stored_vote().await;
+        stored.is_some_and(|stored| stored.leader_id == vote.leader_id) && self.is_lease_over()
     }
 
     /// Campaigns when an election is due, and steps down as leader without a majority. Never
@@ -256,7 +259,7 @@ impl CampaignController {
             #[cfg(debug_assertions)]
             super::planted_panic::panic_if_triggered();
 
-            let metrics = self.0.raft.metrics().borrow().clone();
+            let metrics = self.0.raft.metrics().borrow_watched().clone();
             let has_vote_changed = last_vote.is_some_and(|last| last != metrics.vote);
             last_vote = Some(metrics.vote);
             if has_vote_changed {
@@ -298,7 +301,7 @@ impl CampaignController {
     /// pre-votes. `leader_since` keeps, between the calls, when this node became the leader.
     async fn next_step(
         &self,
-        metrics: &RaftMetrics<NodeId, Member>,
+        metrics: &RaftMetrics<TypeConfig>,
         refusals: u32,
         leader_since: &mut Option<Instant>,
     ) -> ElectionStep {
@@ -377,7 +380,7 @@ impl CampaignController {
         }
 
         let began = Instant::now();
-        let last_log_id = self.0.raft.data_metrics().borrow().last_log;
+        let last_log_id = self.0.raft.data_metrics().borrow_watched().last_log;
         let outcome = electorate
             .run_pre_vote(&self.0.dialer, last_log_id, lease, refusals)
             .await;
@@ -429,7 +432,7 @@ impl CampaignController {
         self.0
             .raft
             .trigger()
-            .elect()
+            .elect(/* pre_vote */ false)
             .await
             .map_err(ClusterError::raft_stopped)
     }
@@ -452,19 +455,19 @@ impl CampaignController {
         // Ignore both errors: they mean that Raft has stopped, which is reported elsewhere.
         if is_first && self.term() + 1 < unix_time {
             // The election increments the term, which then equals the Unix time.
-            let _ = self.forget_leader_of(unix_time - 1).await;
+            let _ = self.adopt_term(unix_time - 1).await;
         }
-        let _ = self.0.raft.trigger().elect().await;
+        let _ = self.0.raft.trigger().elect(/* pre_vote */ false).await;
     }
 
     fn term(&self) -> u64 {
-        self.0.raft.metrics().borrow().current_term
+        self.0.raft.metrics().borrow_watched().current_term
     }
 
     /// Returns whether the leader is definitely down: this node knows no other leader, contacting
     /// the leader fails without a timeout, or another node responds at its address. A timeout is
     /// not enough, because the network or a busy machine may cause it.
-    async fn is_leader_down(&self, metrics: &RaftMetrics<NodeId, Member>) -> bool {
+    async fn is_leader_down(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let membership = metrics.membership_config.membership();
         let leader = metrics
             .current_leader
@@ -485,15 +488,12 @@ impl CampaignController {
     /// Steps down as leader if this node must never lead again, or if no majority of the voters has
     /// responded for [`LEADER_QUORUM_TIMEOUT`]. A node that must not lead can still be elected if
     /// an older release transfers leadership to it. `since` is when this node became the leader.
-    async fn step_down_if_needed(&self, metrics: &RaftMetrics<NodeId, Member>, since: Instant) {
+    async fn step_down_if_needed(&self, metrics: &RaftMetrics<TypeConfig>, since: Instant) {
         let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
         // Measure the time since a majority last responded, but at most since this node's election.
-        // openraft freezes its value while it waits for the disk, so stepping down can be late.
-        // That misleads no follower, because openraft sends no heartbeats in that time.
         let quorum_silence = metrics
-            .millis_since_quorum_ack
-            .map(Duration::from_millis)
-            .unwrap_or(Duration::MAX)
+            .last_quorum_acked
+            .map_or(Duration::MAX, |acknowledged| acknowledged.elapsed())
             .min(since.elapsed());
         let limit = LEADER_QUORUM_TIMEOUT + self.0.write_delay.extra_timeout();
         let has_quorum = is_only_voter || quorum_silence < limit;
@@ -519,31 +519,27 @@ impl CampaignController {
 
     /// Makes this node forget its leader, or step down if it is the leader, so that it votes for
     /// the next candidate.
-    ///
-    /// This sends Raft an `AppendEntries` request with a later term and a previous log ID that
-    /// doesn't exist. openraft adopts the term and rejects the request, so nothing else changes.
     pub(crate) async fn forget_leader(&self) -> Result<(), ClusterError> {
-        self.forget_leader_of(self.term() + 1).await
+        self.adopt_term(self.term() + 1).await
     }
 
-    /// Like [`Self::forget_leader`], but makes Raft adopt the term `next_term`.
-    async fn forget_leader_of(&self, next_term: u64) -> Result<(), ClusterError> {
-        let nonexistent_log_id = LogId::new(
-            CommittedLeaderId::new(next_term, PLACEHOLDER_NODE_ID),
-            u64::MAX / 2,
-        );
-        let request = AppendEntriesRequest {
-            vote: Vote::new(next_term, PLACEHOLDER_NODE_ID),
-            prev_log_id: Some(nonexistent_log_id),
-            entries: Vec::new(),
-            leader_commit: None,
-        };
-        self.0
-            .raft
-            .append_entries(request)
-            .await
-            .map(drop)
-            .map_err(ClusterError::raft_stopped)
+    /// Moves Raft to the later `term`, by making it vote for a node that doesn't exist. Every real
+    /// candidate of that term has a higher node ID, and can still get this node's vote.
+    async fn adopt_term(&self, term: u64) -> Result<(), ClusterError> {
+        let highest_log_id = new_log_id(u64::MAX, NodeId::MAX, u64::MAX);
+        let request = VoteRequest::new(Vote::new(term, PLACEHOLDER_NODE_ID), Some(highest_log_id));
+        self.vote_without_lease(request).await.map(drop)
+    }
+
+    /// Passes `request` to Raft as part of a leadership transfer, for which openraft ignores its
+    /// own lease. That lease is far longer than this node's (see `Settings::openraft_config`).
+    async fn vote_without_lease(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, ClusterError> {
+        request.leadership_transfer_from = self.stored_vote().await;
+        let response = self.0.raft.vote(request).await;
+        response.map_err(ClusterError::raft_stopped)
     }
 
     /// Calls [`Self::forget_leader`] so that this node can vote again. Fails with `NotLeader` if
@@ -553,7 +549,7 @@ impl CampaignController {
         &self,
         leader: NodeId,
     ) -> Result<(), ClusterError> {
-        let current = self.0.raft.metrics().borrow().current_leader;
+        let current = self.0.raft.metrics().borrow_watched().current_leader;
         if current.is_none_or(|current| current == leader) {
             self.forget_leader().await
         } else {

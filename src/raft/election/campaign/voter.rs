@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::tasks::task;
-use keswick_storage::{LogId, NodeId};
+use keswick_storage::{LogId, NodeId, TypeConfig};
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::RwLockReadGuard;
 
@@ -38,17 +39,16 @@ impl CampaignController {
     /// [`ClusterError::Local`] if Raft has ended.
     pub(crate) async fn vote(
         &self,
-        request: VoteRequest<NodeId>,
-    ) -> Result<VoteResponse<NodeId>, ClusterError> {
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, ClusterError> {
         let _in_progress = self.begin_call().await;
-        self.forget_exited_leader().await?;
+        let response = if self.is_lease_over() {
+            self.vote_without_lease(request).await?
+        } else {
+            let response = self.0.raft.vote(request).await;
+            response.map_err(ClusterError::raft_stopped)?
+        };
 
-        let response = self
-            .0
-            .raft
-            .vote(request)
-            .await
-            .map_err(ClusterError::raft_stopped)?;
         if response.vote_granted {
             // A node only campaigns after it has reached a majority, so a quorum is available.
             self.record_quorum();
@@ -61,7 +61,7 @@ impl CampaignController {
     /// Returns whether this node may vote. It may if it is not the leader, no leader or candidate
     /// waits for its response, and the last leader's lease is over.
     fn may_vote(&self) -> bool {
-        let is_leader = self.0.raft.metrics().borrow().state == ServerState::Leader;
+        let is_leader = self.0.raft.metrics().borrow_watched().state == ServerState::Leader;
         let has_call_in_progress = self.0.calls.try_write().is_err();
         !is_leader && !has_call_in_progress && self.is_lease_over()
     }
@@ -77,7 +77,7 @@ impl CampaignController {
         process: Option<ProcessId>,
         last_log_id: Option<LogId>,
     ) -> PreVoteReply {
-        let own_last_log_id = self.0.raft.data_metrics().borrow().last_log;
+        let own_last_log_id = self.0.raft.data_metrics().borrow_watched().last_log;
 
         if !self.may_vote() || last_log_id < own_last_log_id {
             // Refuse without waiting for a call to the candidate, so `can_reach` is false. Check
@@ -125,7 +125,7 @@ impl CampaignController {
     /// Delays again only after this node's term or chosen leader (openraft's `Vote`) has changed,
     /// so that a candidate that can't win doesn't prevent an election.
     fn give_way_to_candidate(&self) {
-        let vote = self.0.raft.metrics().borrow().vote;
+        let vote = self.0.raft.metrics().borrow_watched().vote;
         let previous_vote = self.0.vote_at_last_delay.lock().replace(vote);
 
         if previous_vote != Some(vote) {
@@ -151,7 +151,7 @@ impl CampaignController {
         caller: Option<ProcessId>,
         timeout: Duration,
     ) -> Result<(), ClusterError> {
-        let members = Arc::clone(&self.0.raft.metrics().borrow().membership_config);
+        let members = Arc::clone(&self.0.raft.metrics().borrow_watched().membership_config);
         let member = members
             .membership()
             .get_node(&node)

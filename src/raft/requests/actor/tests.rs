@@ -1,5 +1,4 @@
-//! Tests of batching proposals, and of proposals whose entry a Raft snapshot replaces. openraft
-//! reports no result for such an entry.
+//! Tests of batching proposals, and of proposals whose entry a Raft snapshot replaces.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,7 +8,10 @@ use std::sync::Arc;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_state_machine::{Command, Op, Outcome, Proposal};
 use keswick_storage::test_voter::FakeVoter;
-use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, Vote};
+use keswick_storage::{
+    DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, TypeConfig, Vote,
+};
+use openraft::async_runtime::WatchReceiver as _;
 
 use super::{ForwardFn, Proposer, RaftStoreActor};
 use crate::error::{ClusterError, ProposeError};
@@ -20,7 +22,7 @@ use crate::requests::actor::GATHER_AFTER;
 use crate::stats::RaftStats;
 use crate::transport::tests::harness::{config, open, within_test_timeout};
 
-type Metrics = openraft::RaftMetrics<NodeId, Member>;
+type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 fn proposals(number: u32) -> Vec<Proposal> {
     let name = format!("key-{number}");
@@ -70,7 +72,11 @@ async fn start_leader(
         .await
         .expect("consensus");
     raft.initialize(members).await.expect("founded");
-    until(&raft, |metrics| metrics.current_leader == Some(id)).await;
+    let blank_entry = Some(1);
+    until(&raft, |metrics| {
+        metrics.last_applied.map(|entry| entry.index) == blank_entry
+    })
+    .await;
     raft
 }
 
@@ -90,11 +96,12 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
     let members = BTreeMap::from([id, other_id].map(|id| (id, Member::default())));
 
     // Run two unconnected Rafts, each with a fake peer in place of the other. The peer of `raft`
-    // accepts no entries yet, so `raft` commits nothing.
-    let (our_peer_accepts, our_peer) = FakeVoter::new(/* accepts_entries */ false);
+    // stops accepting entries, so `raft` commits no proposal.
+    let (our_peer_accepts, our_peer) = FakeVoter::new(/* accepts_entries */ true);
     let (_their_peer_accepts, their_peer) = FakeVoter::new(/* accepts_entries */ true);
     let raft = start_leader(ours, members.clone(), our_peer).await;
     let other = start_leader(theirs, members, their_peer).await;
+    our_peer_accepts.send_replace(false);
 
     let exit_guard = ActorExitGuard::new("cluster store", |_| {});
     let proposer = start(raft.clone(), exit_guard);
@@ -115,7 +122,7 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
         .await
         .expect("consensus")
         .expect("a snapshot");
-    let next_term = raft.metrics().borrow().current_term + 1;
+    let next_term = raft.metrics().borrow_watched().current_term + 1;
     let vote = Vote::new_committed(next_term, other_id);
     within_test_timeout(raft.install_full_snapshot(vote, snapshot))
         .await
@@ -127,7 +134,10 @@ async fn a_proposal_replaced_by_a_snapshot_does_not_block_later_ones() {
 
     // Once this node leads again, a new proposal is written.
     our_peer_accepts.send_replace(true);
-    raft.trigger().elect().await.expect("consensus");
+    raft.trigger()
+        .elect(/* pre_vote */ false)
+        .await
+        .expect("consensus");
     until(&raft, |metrics| metrics.current_leader == Some(id)).await;
     let written = queue(&proposer, 10, /* forward_to */ None);
     let written = within_test_timeout(written)
@@ -233,7 +243,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     drop(propose(3, own));
     let committed = |command: &Command| CommittedBatch {
         outcomes: command.proposals.iter().map(|_| Outcome::Done).collect(),
-        log_id: keswick_storage::LogId::default(),
+        log_id: keswick_storage::LOWEST_LOG_ID,
     };
     reply
         .send(Ok(committed(&command)))

@@ -4,15 +4,16 @@
 //! in term 3, and calls node 2.
 
 use keswick_base::secret::Key256;
-use openraft::{CommittedLeaderId, Entry, EntryPayload};
+use keswick_storage::{Entry, new_log_id};
+use openraft::EntryPayload;
+use openraft::raft::{AppendError, ConflictHint};
 
-use super::responses::{is_higher_vote_too_early, validate_append_response};
 use super::*;
 use crate::transport::dial::DialAddressOverrides;
 use crate::transport::tls::{Authority, ClusterTls};
 
 fn log_id(index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(3, 1), index)
+    new_log_id(3, 1, index)
 }
 
 /// Returns an append request with this number of blank `entries`, which follow `prev_index`.
@@ -30,24 +31,39 @@ fn request(prev_index: Option<u64>, entries: u64) -> AppendEntriesRequest<TypeCo
     }
 }
 
+type Response = AppendResult<TypeConfig>;
+
+/// Returns the response that the member has the log up to `index`.
+fn success(index: u64) -> Response {
+    Ok(Some(log_id(index)))
+}
+
+/// Returns the response that the member lacks the entry `index`, and has the entries of `hint`.
+fn conflict(index: u64, hint: Option<&[u64]>) -> Response {
+    let hint = hint.map(|indexes| ConflictHint::new(indexes.iter().copied().map(log_id).collect()));
+    let log_id = log_id(index);
+    Err(AppendError::Conflict { log_id, hint })
+}
+
 /// Returns what openraft receives if the first `sent` entries of `request` get `response`, or
 /// `None` if the response is rejected.
-fn converted_response(
+fn converted(
     request: &AppendEntriesRequest<TypeConfig>,
     sent: usize,
-    response: &AppendEntriesResponse<NodeId>,
-) -> Option<AppendEntriesResponse<NodeId>> {
-    validate_append_response(request, sent, convert::append_response_to(response)).ok()
+    response: &Response,
+    is_partial: bool,
+) -> Option<Response> {
+    let message = convert::append_response_to(response, is_partial);
+    convert::append_response_from(request, &request.entries[..sent], message).ok()
 }
 
 #[test]
-fn accepting_some_entries_is_only_a_partial_success() {
+fn a_success_acknowledges_only_the_sent_entries() {
     let request = request(Some(4), 3);
-    let success = AppendEntriesResponse::Success;
-    assert_eq!(converted_response(&request, 3, &success), Some(success));
-    let success = AppendEntriesResponse::Success;
-    let part = AppendEntriesResponse::PartialSuccess(Some(log_id(6)));
-    assert_eq!(converted_response(&request, 2, &success), Some(part));
+    for (sent, last) in [(3, 7), (2, 6), (0, 4)] {
+        let response = success(last);
+        assert_eq!(converted(&request, sent, &response, false), Some(response));
+    }
 }
 
 #[test]
@@ -55,47 +71,43 @@ fn a_match_outside_the_sent_entries_is_rejected() {
     // The request has the entries 5 to 7, of which only 5 and 6 are sent.
     let request = request(Some(4), 3);
     for (index, is_possible) in [(3, false), (4, true), (6, true), (7, false)] {
-        let response = AppendEntriesResponse::PartialSuccess(Some(log_id(index)));
-        assert_eq!(
-            converted_response(&request, 2, &response).is_some(),
-            is_possible,
-            "{index}"
-        );
+        let response = success(index);
+        let received = converted(&request, 2, &response, /* is_partial */ true);
+        assert_eq!(received, is_possible.then_some(response), "{index}");
     }
-    let without_log_id = AppendEntriesResponse::PartialSuccess(None);
-    assert_eq!(converted_response(&request, 2, &without_log_id), None);
 }
 
-/// If a member lacks committed entries but only gets a heartbeat, openraft may be about to send it
-/// a snapshot. A higher vote in the response would then cause a fatal error in openraft, so the
-/// client withholds it.
 #[test]
-fn a_higher_vote_is_withheld_only_while_a_snapshot_may_be_due() {
-    let higher = AppendEntriesResponse::HigherVote(Vote::new(4, 2));
-    for (matched, entries, is_withheld) in [
-        // Heartbeats for a member that lacks the committed entry 5.
-        (None, 0, true),
-        (Some(4), 0, true),
-        // A request with an entry.
-        (Some(4), 1, false),
-        // A heartbeat for a member that is up to date.
-        (Some(5), 0, false),
-    ] {
-        let mut request = request(matched, entries);
-        request.leader_commit = Some(log_id(5));
-        assert_eq!(is_higher_vote_too_early(&request, &higher), is_withheld);
-        assert!(!is_higher_vote_too_early(
-            &request,
-            &AppendEntriesResponse::Success
-        ));
+fn a_partial_success_without_a_log_id_is_rejected() {
+    for request in [request(None, 3), request(Some(4), 3)] {
+        assert_eq!(
+            converted(&request, 3, &Ok(None), /* is_partial */ true),
+            None
+        );
     }
 }
 
 #[test]
 fn a_conflict_at_the_start_of_the_log_is_rejected() {
-    let conflict = AppendEntriesResponse::Conflict;
-    assert!(converted_response(&request(Some(4), 1), 1, &conflict).is_some());
-    assert!(converted_response(&request(None, 1), 1, &conflict).is_none());
+    assert_eq!(
+        converted(&request(None, 1), 1, &conflict(0, None), false),
+        None
+    );
+}
+
+#[test]
+fn a_conflict_keeps_its_hint_only_if_that_is_possible() {
+    let request = request(Some(4), 1);
+    // An empty hint stands for an empty log, unlike a missing one.
+    for hint in [None, Some(&[][..]), Some(&[1, 3])] {
+        let response = conflict(4, hint);
+        assert_eq!(converted(&request, 1, &response, false), Some(response));
+    }
+
+    for hint in [&[3, 1][..], &[2, 2], &[4], &[u64::MAX]] {
+        let received = converted(&request, 1, &conflict(4, Some(hint)), false);
+        assert_eq!(received, Some(conflict(4, None)), "{hint:?}");
+    }
 }
 
 #[test]
@@ -111,12 +123,9 @@ fn a_higher_vote_response_must_exceed_the_request_vote() {
         (Vote::new(3, 1), false),
         (Vote::new(2, 9), false),
     ] {
-        let response = AppendEntriesResponse::HigherVote(vote);
-        assert_eq!(
-            converted_response(&request, 0, &response).is_some(),
-            is_possible,
-            "{vote}"
-        );
+        let response = Err(AppendError::HigherVote(vote));
+        let received = converted(&request, 0, &response, false);
+        assert_eq!(received, is_possible.then_some(response), "{vote}");
     }
 }
 
@@ -136,9 +145,7 @@ fn client(status: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     let dialer = Dialer::new(tls, tokio::runtime::Handle::current(), routes);
     NodeClient {
         write_delay: WriteDelay::default(),
-        has_called: false,
-        search_interrupter: SearchInterrupter::default(),
-        stall_interrupter: StallInterrupter::default(),
+        is_stalled: false,
         traced: TracedProposals::default(),
         own: 1,
         name: "node2".to_owned(),
@@ -159,25 +166,19 @@ fn client(status: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     }
 }
 
-/// Returns whether each of `responses` is consistent with the earlier ones. Each goes through a new
-/// client, as after a membership change.
-fn check_consistency(
-    responses: &[(
-        &AppendEntriesRequest<TypeConfig>,
-        AppendEntriesResponse<NodeId>,
-    )],
-) -> Vec<bool> {
+/// Returns whether the last of `responses` shows a loss of entries. Each has the term of its
+/// request, and goes through a new client.
+fn shows_loss(responses: &[(u64, Response)]) -> bool {
     let status = Arc::default();
-    responses
-        .iter()
-        .map(|(request, response)| {
-            let client = client(&status);
-            let last_acknowledged = client.peer_state().last_acknowledged(&request.vote);
-            client
-                .record_acknowledgement(request, response, last_acknowledged)
-                .is_ok()
-        })
-        .collect()
+    let mut is_replaced = false;
+    for (term, response) in responses {
+        let (client, vote) = (client(&status), Vote::new_committed(*term, 1));
+        let acknowledged = client.peer_state().last_acknowledged(&vote);
+        let checked = client.check_for_old_disks(vote, response.clone(), acknowledged);
+        is_replaced = checked.as_ref() != Ok(response);
+        assert_eq!(client.log_loss.members_in(*term) == [2], is_replaced);
+    }
+    is_replaced
 }
 
 /// A node whose disk has lost the record of its election must not become leader again in that term,
@@ -274,45 +275,25 @@ fn authority() -> Authority {
 
 #[tokio::test]
 async fn losing_acknowledged_entries_is_detected() {
-    use AppendEntriesResponse::{Conflict, PartialSuccess, Success};
-    // `first` has the entries 5 to 7. `second` follows it, so a conflict in response to `second`
-    // means that the member lacks entry 7.
-    let (first, second) = (request(Some(4), 3), request(Some(7), 2));
-
     // A new leader searches for the point where the logs diverge.
-    let searching = [(&second, Conflict), (&first, Success), (&second, Success)];
-    assert_eq!(check_consistency(&searching), [true; 3]);
+    assert!(!shows_loss(&[(3, conflict(7, None))]));
 
-    // The member acknowledges entry 7, and then lacks it.
-    for acknowledged in [Success, PartialSuccess(Some(log_id(7)))] {
-        let lost = [(&first, acknowledged), (&second, Conflict)];
-        assert_eq!(check_consistency(&lost), [true, false]);
-    }
+    // The member acknowledges entry 7, and then lacks it. A heartbeat's response may come between.
+    assert!(shows_loss(&[(3, success(7)), (3, conflict(7, None))]));
+    assert!(shows_loss(&[
+        (3, success(7)),
+        (3, success(4)),
+        (3, conflict(7, None))
+    ]));
 
     // The member has never acknowledged entry 7.
-    let less = [
-        (&first, PartialSuccess(Some(log_id(6)))),
-        (&second, Conflict),
-    ];
-    assert_eq!(check_consistency(&less), [true; 2]);
+    assert!(!shows_loss(&[(3, success(6)), (3, conflict(7, None))]));
 
-    // An acknowledgement to another leader, or in another term, doesn't count.
-    let later = AppendEntriesRequest {
-        vote: Vote::new_committed(4, 1),
-        ..request(Some(7), 2)
-    };
-    assert_eq!(
-        check_consistency(&[(&first, Success), (&later, Conflict)]),
-        [true; 2]
-    );
-}
-
-/// openraft would panic on a partial success without a log ID.
-#[test]
-fn a_partial_success_without_a_log_id_is_rejected() {
-    let without_log_id = AppendEntriesResponse::PartialSuccess(None);
-    assert_eq!(
-        converted_response(&request(None, 3), 3, &without_log_id),
-        None
-    );
+    // An acknowledgement in another term doesn't count, and a late one replaces nothing.
+    assert!(!shows_loss(&[(3, success(7)), (4, conflict(7, None))]));
+    assert!(shows_loss(&[
+        (4, success(7)),
+        (3, success(9)),
+        (4, conflict(7, None))
+    ]));
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{
-    Entry, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership, Vote,
+    Entry, LeaderHistory, LeaderId, LogId, Member, NodeId, SnapshotMeta, StoredMembership, Vote,
+    new_log_id,
 };
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{CommittedLeaderId, EntryPayload, Membership};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::type_config::alias::EntryPayloadOf;
+use openraft::{EntryPayload, Membership};
 use proptest::prelude::*;
 use prost::Message as _;
 
@@ -15,7 +17,7 @@ use crate::transport::{convert, proto};
 
 fn log_id() -> impl Strategy<Value = LogId> {
     (any::<u64>(), any::<u64>(), any::<u64>())
-        .prop_map(|(term, node, index)| LogId::new(CommittedLeaderId::new(term, node), index))
+        .prop_map(|(term, node, index)| new_log_id(term, node, index))
 }
 
 fn vote() -> impl Strategy<Value = Vote> {
@@ -50,12 +52,12 @@ fn membership() -> impl Strategy<Value = Membership<NodeId, Member>> {
             let configs = configs
                 .into_iter()
                 .map(|set| set.into_iter().collect::<BTreeSet<_>>());
-            Membership::new(configs.collect(), nodes.clone())
+            Membership::new(configs.collect(), nodes.clone()).expect("a membership")
         })
     })
 }
 
-fn payload() -> impl Strategy<Value = EntryPayload<keswick_storage::TypeConfig>> {
+fn payload() -> impl Strategy<Value = EntryPayloadOf<keswick_storage::TypeConfig>> {
     let command = prop::collection::vec((any::<u128>(), "[a-z]{1,9}"), 0..4);
     prop_oneof![
         Just(EntryPayload::Blank),
@@ -86,7 +88,7 @@ struct EntrySample {
     term_increase: u64,
     /// The node that leads if the term increases.
     node: NodeId,
-    payload: EntryPayload<keswick_storage::TypeConfig>,
+    payload: EntryPayloadOf<keswick_storage::TypeConfig>,
 }
 
 fn entry_sample() -> impl Strategy<Value = EntrySample> {
@@ -100,14 +102,18 @@ fn entry_sample() -> impl Strategy<Value = EntrySample> {
 /// Builds the entries that follow `prev` in a valid log.
 fn entries_after(prev: Option<LogId>, samples: Vec<EntrySample>) -> Vec<Entry> {
     let first_index = prev.map_or(0, |log_id| log_id.index + 1);
-    let mut leader = prev.map_or_else(Default::default, |log_id| log_id.leader_id);
+    let mut leader = prev.unwrap_or(keswick_storage::LOWEST_LOG_ID).leader_id;
     (first_index..)
         .zip(samples)
         .map(|(index, sample)| {
             // Leader IDs never decrease along the log.
             if sample.term_increase > 0 {
                 let term = leader.term.saturating_add(sample.term_increase);
-                leader = CommittedLeaderId::new(term, sample.node).max(leader);
+                leader = LeaderId {
+                    term,
+                    node_id: sample.node,
+                }
+                .max(leader);
             }
             Entry {
                 log_id: LogId::new(leader, index),
@@ -127,7 +133,7 @@ proptest! {
     fn votes_round_trip(
         candidate in candidate(), vote in vote(), last in prop::option::of(log_id()), granted: bool,
     ) {
-        let request = VoteRequest { vote: candidate, last_log_id: last };
+        let request = VoteRequest::new(candidate, last);
         let decoded = convert::vote_request_from(round_trip(&convert::vote_request_to(&request)));
         prop_assert_eq!(decoded.expect("a request"), request);
         let response = VoteResponse { vote, vote_granted: granted, last_log_id: last };
@@ -169,36 +175,21 @@ proptest! {
     }
 
     #[test]
-    fn responses_round_trip(vote in vote(), matching in prop::option::of(log_id())) {
-        for response in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(matching),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(vote),
-        ] {
-            let message = convert::append_response_to(&response);
-            let decoded = convert::append_response_from(round_trip(&message));
-            prop_assert_eq!(decoded.expect("a response"), response);
-        }
-    }
-
-    #[test]
     fn snapshot_headers_round_trip(
         vote in leader(), last in log_id(), at in prop::option::of(log_id()),
         membership in prop_oneof![membership(), Just(Membership::default())],
-        id in "[a-z0-9-]{0,40}", bytes: u64,
+        bytes: u64,
         index_steps_by_term in prop::collection::btree_map(1..99_u64, 1..9_u64, 0..9),
     ) {
         let meta = SnapshotMeta {
             last_log_id: Some(last),
             last_membership: StoredMembership::new(at, membership),
-            snapshot_id: id,
         };
         // A leader history lists the first entry of each leader, with rising terms and indexes.
         let mut index = 0;
         let first_entries = index_steps_by_term.into_iter().map(|(term, step)| {
             index += step;
-            LogId::new(CommittedLeaderId::new(term, term), index)
+            new_log_id(term, term, index)
         });
         let leaders = LeaderHistory::new(first_entries.collect()).expect("leaders of a log");
         let message = convert::snapshot_header_to(&vote, &meta, bytes, &leaders);

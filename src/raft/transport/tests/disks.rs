@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use keswick_base::testing::polling;
 use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{DiskFile, DiskHooks};
+use openraft::async_runtime::WatchReceiver as _;
 
 use super::harness::{Node, config, form_cluster, within_test_timeout};
 use crate::limits::PROPOSE_TIMEOUT;
@@ -81,7 +82,7 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     within_test_timeout(nodes[2].storage.wait_applied(written))
         .await
         .expect("applied");
-    let term = nodes[0].raft.metrics().borrow().current_term;
+    let term = nodes[0].raft.metrics().borrow_watched().current_term;
     // `contact` tracks when a node was last known to be up to date, which the test checks below. In
     // a server, a read barrier starts that tracking. These nodes run none, so start it here.
     nodes[2].contact.record_confirmed(/* ago */ Duration::ZERO);
@@ -99,7 +100,7 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(5) {
         last = nodes[0].write(99).await;
-        let metrics = nodes[2].raft.metrics().borrow().clone();
+        let metrics = nodes[2].raft.metrics().borrow_watched().clone();
         assert_eq!(
             metrics.last_log_index,
             Some(written),
@@ -123,7 +124,7 @@ async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     within_test_timeout(nodes[2].storage.wait_applied(last))
         .await
         .expect("applied");
-    assert_eq!(nodes[0].raft.metrics().borrow().current_term, term);
+    assert_eq!(nodes[0].raft.metrics().borrow_watched().current_term, term);
     let digest = |node: &Node| node.storage.applied().load().state.digest();
     assert_eq!(digest(&nodes[2]), digest(&nodes[1]));
 }
@@ -225,8 +226,8 @@ async fn write_at_leader(nodes: &[Node], number: u32) -> Option<u64> {
     let leaders = nodes
         .iter()
         .map(|node| (node.raft.metrics(), node))
-        .filter(|(metrics, _)| metrics.borrow().state.is_leader());
-    let (_, leader) = leaders.max_by_key(|(metrics, _)| metrics.borrow().current_term)?;
+        .filter(|(metrics, _)| metrics.borrow_watched().state.is_leader());
+    let (_, leader) = leaders.max_by_key(|(metrics, _)| metrics.borrow_watched().current_term)?;
     let step_down = leader.raft.wait(Some(PROPOSE_TIMEOUT));
     let step_down = step_down.metrics(
         |metrics| !metrics.state.is_leader(),
@@ -251,7 +252,7 @@ struct SlowWriteResult {
 /// apply the acknowledged ones. Fails if a write takes three times the client's timeout.
 async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     let (nodes, disks) = start_three_voters(&default_timing()).await;
-    let term = |node: &Node| node.raft.metrics().borrow().current_term;
+    let term = |node: &Node| node.raft.metrics().borrow_watched().current_term;
     let before = term(&nodes[0]);
     for index in slow {
         disks[*index].fsync_ms.store(fsync_ms, Ordering::SeqCst);
@@ -322,12 +323,12 @@ async fn timed_fsyncs_of_one_second_on_all_nodes_lose_no_writes() {
 async fn a_candidate_on_a_slow_disk_discovers_the_leader() {
     let (nodes, disks) = start_three_voters(&default_timing()).await;
     let candidate = &nodes[2];
-    let before = candidate.raft.metrics().borrow().current_term;
+    let before = candidate.raft.metrics().borrow_watched().current_term;
     disks[2].fsync_ms.store(1000, Ordering::SeqCst);
     candidate
         .raft
         .trigger()
-        .elect()
+        .elect(/* pre_vote */ false)
         .await
         .expect("Raft is running");
     let leader_known = candidate.raft.wait(None);

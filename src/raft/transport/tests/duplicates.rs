@@ -18,19 +18,21 @@ use keswick_state_machine::{
     Command, KeyKind, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion,
 };
 use keswick_storage::{
-    DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Snapshot, TypeConfig, Vote,
+    DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, RaftSnapshotFile, Snapshot, TypeConfig,
+    Vote,
 };
-use openraft::error::{Fatal, Infallible, RPCError, RaftError, ReplicationClosed, StreamingError};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use tokio::task::JoinSet;
 
 use super::harness::{Node, config, rpc_timeout_ms, within_test_timeout};
 use crate::transport::network::{Network, NodeClient};
 
-type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
+type Failure = RPCError<TypeConfig>;
 
 const RECORDED_CALLS_MAX: usize = 256;
 /// Number of concurrent writers in each round.
@@ -45,13 +47,13 @@ const WRITES: u32 = LEADERS * WRITERS * WRITES_EACH;
 #[derive(Clone)]
 enum RecordedCall {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<NodeId>),
+    Vote(VoteRequest<TypeConfig>),
 }
 
 /// Recorded calls of all nodes, for replaying. The oldest are kept, because they can do the most
 /// harm.
 #[derive(Clone, Default)]
-struct CallRecorder(Arc<Mutex<Vec<(NodeId, Member, RecordedCall)>>>);
+pub(super) struct CallRecorder(Arc<Mutex<Vec<(NodeId, Member, RecordedCall)>>>);
 
 impl CallRecorder {
     fn record(&self, target: NodeId, member: &Member, call: RecordedCall) {
@@ -65,6 +67,16 @@ impl CallRecorder {
         }
     }
 
+    /// Returns the indexes of all entries in the recorded calls.
+    pub(super) fn sent_indexes(&self) -> BTreeSet<u64> {
+        let calls = self.0.lock().expect("the lock");
+        let entries = calls.iter().flat_map(|(_, _, call)| match call {
+            RecordedCall::Append(request) => &request.entries[..],
+            RecordedCall::Vote(_) => &[],
+        });
+        entries.map(|entry| entry.log_id.index).collect()
+    }
+
     fn pick(&self, number: usize) -> Option<(NodeId, Member, RecordedCall)> {
         let calls = self.0.lock().expect("the lock");
         // Multiply by a prime, so that consecutive numbers pick scattered calls.
@@ -73,12 +85,12 @@ impl CallRecorder {
 }
 
 /// Network that sends every call twice, and records it.
-struct DuplicatingNetwork {
-    network: Network,
-    recorder: CallRecorder,
+pub(super) struct DuplicatingNetwork {
+    pub(super) network: Network,
+    pub(super) recorder: CallRecorder,
 }
 
-struct DuplicatingClient {
+pub(super) struct DuplicatingClient {
     client: NodeClient,
     target: NodeId,
     member: Member,
@@ -98,18 +110,22 @@ impl RaftNetworkFactory<TypeConfig> for DuplicatingNetwork {
     }
 }
 
-impl RaftNetwork<TypeConfig> for DuplicatingClient {
+impl RaftNetworkV2<TypeConfig> for DuplicatingClient {
+    type SnapshotData = RaftSnapshotFile;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
+    ) -> Result<AppendResult<TypeConfig>, Failure> {
         // Don't record heartbeats, which would crowd out all other calls.
         if !request.entries.is_empty() {
             let call = RecordedCall::Append(request.clone());
             self.recorder.record(self.target, &self.member, call);
         }
-        self.client
+        // Return the response to the second call.
+        let _first = self
+            .client
             .append_entries(request.clone(), option.clone())
             .await?;
         self.client.append_entries(request, option).await
@@ -117,9 +133,9 @@ impl RaftNetwork<TypeConfig> for DuplicatingClient {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<NodeId>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<NodeId>, Failure> {
+    ) -> Result<VoteResponse<TypeConfig>, Failure> {
         let call = RecordedCall::Vote(request.clone());
         self.recorder.record(self.target, &self.member, call);
         self.client.vote(request.clone(), option.clone()).await?;
@@ -132,13 +148,13 @@ impl RaftNetwork<TypeConfig> for DuplicatingClient {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         self.client
             .full_snapshot(vote, snapshot, cancel, option)
             .await
     }
 
-    fn backoff(&self) -> Backoff {
+    fn backoff(&self) -> Option<Backoff> {
         self.client.backoff()
     }
 }
@@ -282,8 +298,14 @@ async fn write(nodes: Vec<Arc<Node>>, numbers: Range<u32>) {
 /// Waits until `node` knows a leader, and no other node has a longer log.
 async fn until_caught_up(nodes: &[Arc<Node>], node: &Node) {
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
-    let last_log = |node: &Node| node.raft.metrics().borrow().last_log_index;
-    let has_leader = || node.raft.metrics().borrow().current_leader.is_some();
+    let last_log = |node: &Node| node.raft.metrics().borrow_watched().last_log_index;
+    let has_leader = || {
+        node.raft
+            .metrics()
+            .borrow_watched()
+            .current_leader
+            .is_some()
+    };
     while !has_leader() || nodes.iter().any(|other| last_log(other) > last_log(node)) {
         ticks.tick().await;
     }
@@ -303,7 +325,7 @@ async fn transfer_leadership(nodes: &[Arc<Node>], new_leader: &Node) {
             new_leader
                 .raft
                 .trigger()
-                .elect()
+                .elect(/* pre_vote */ false)
                 .await
                 .expect("Raft is running");
             let result = new_leader
@@ -336,7 +358,7 @@ async fn write_and_transfer_leadership(nodes: &[Arc<Node>], round: u32) {
     new_leader
         .raft
         .trigger()
-        .elect()
+        .elect(/* pre_vote */ false)
         .await
         .expect("Raft is running");
     within_test_timeout(writers.join_all()).await;

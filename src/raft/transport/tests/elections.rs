@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use keswick_base::testing::polling;
 use keswick_storage::{NodeId, NoopDiskHooks};
+use openraft::async_runtime::WatchReceiver as _;
 
 use super::harness::{Node, TEST_TIMEOUT, config, form_cluster, within_test_timeout};
 use crate::messages::ProcessId;
@@ -34,17 +35,17 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 fn leader(node: &Node) -> Option<NodeId> {
-    node.raft.metrics().borrow().current_leader
+    node.raft.metrics().borrow_watched().current_leader
 }
 
 fn term(node: &Node) -> u64 {
-    node.raft.metrics().borrow().current_term
+    node.raft.metrics().borrow_watched().current_term
 }
 
 /// Returns whether `voter` grants `candidate` a pre-vote: the trial vote that a node must win
 /// before it starts an election.
 pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
-    let last_log_id = candidate.raft.data_metrics().borrow().last_log;
+    let last_log_id = candidate.raft.data_metrics().borrow_watched().last_log;
     // Before granting, the voter calls the candidate back. Retry if that call times out, as it can
     // on a busy machine.
     within_test_timeout(async {
@@ -136,10 +137,14 @@ async fn a_node_without_a_leader_votes_immediately() {
             .await
             .expect("the node forgets its leader");
         until(|| leader(node).is_none()).await;
-        assert!(node.raft.metrics().borrow().last_log_index >= Some(last));
+        assert!(node.raft.metrics().borrow_watched().last_log_index >= Some(last));
     }
 
-    two.raft.trigger().elect().await.expect("Raft is running");
+    two.raft
+        .trigger()
+        .elect(/* pre_vote */ false)
+        .await
+        .expect("Raft is running");
     until(|| leader(two) == Some(two.id)).await;
     let next = two.write(2).await;
     assert!(next > last);
@@ -193,7 +198,11 @@ async fn a_retired_node_that_is_elected_steps_down() {
     one.raft.runtime_config().heartbeat(true);
 
     // The next term elects `two`. It steps down, and a later term elects another node.
-    two.raft.trigger().elect().await.expect("Raft is running");
+    two.raft
+        .trigger()
+        .elect(/* pre_vote */ false)
+        .await
+        .expect("Raft is running");
     until(|| term(one) > before + 1).await;
     until(|| leader(one).is_some_and(|id| id != two.id)).await;
 }
@@ -217,7 +226,7 @@ async fn start_voters_with_endless_lease() -> Vec<Node> {
         until(|| {
             node.raft
                 .metrics()
-                .borrow()
+                .borrow_watched()
                 .last_applied
                 .is_some_and(|id| id.index >= last)
         })

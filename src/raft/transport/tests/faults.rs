@@ -15,9 +15,9 @@ use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::task;
 use keswick_state_machine::Command;
 use keswick_storage::{TypeConfig, Vote};
-use openraft::error::RPCError;
-use openraft::network::{RaftNetwork as _, RaftNetworkFactory as _};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::errors::RPCError;
+use openraft::network::{RaftNetworkFactory as _, RaftNetworkV2 as _};
+use openraft::raft::AppendEntriesRequest;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -91,10 +91,7 @@ async fn a_connection_attempt_outlives_calls_that_time_out() {
     let response = client
         .append_entries(heartbeat(&one), rpc_timeout_ms(10_000))
         .await;
-    assert_eq!(
-        response.expect("a response"),
-        AppendEntriesResponse::Success
-    );
+    assert_eq!(response.expect("a response"), Ok(None));
     // The single connection attempt outlived the calls that timed out.
     assert_eq!(one.connector.dial_count(), 1);
 }
@@ -106,10 +103,7 @@ async fn a_stalled_connection_is_replaced() {
     let response = client
         .append_entries(heartbeat(&one), rpc_timeout_ms(10_000))
         .await;
-    assert_eq!(
-        response.expect("a response"),
-        AppendEntriesResponse::Success
-    );
+    assert_eq!(response.expect("a response"), Ok(None));
     // From now on, the connection drops all data, as if a cable were pulled. New connections work.
     epoch_sender.send_replace(2);
     let silence = client

@@ -13,18 +13,20 @@ use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{
-    DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
+    DiskHooks, LogId, Member, NodeId, NoopDiskHooks, RaftSnapshotFile, Storage, StorageHandle,
+    TypeConfig,
 };
 use keswick_wire::backup::MemberSnapshots;
 use keswick_wire::backup_job::BackupJobTimes;
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
-use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::network::{NetSnapshot, RPCOption, RaftNetworkFactory};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::election::campaign::CampaignController;
+use crate::election::leadership_loss::until_leadership_confirmed;
 use crate::error::{ClusterError, MembershipError, ProposeError};
 use crate::local_node::Raft;
 use crate::messages::{
@@ -276,6 +278,7 @@ impl Node {
     ) -> Self
     where
         N: RaftNetworkFactory<TypeConfig>,
+        N::Network: NetSnapshot<TypeConfig, SnapshotData = RaftSnapshotFile>,
     {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = open(directory.path(), hooks).await;
@@ -391,6 +394,7 @@ impl Node {
             .current_leader(self.id, "the node becomes the leader")
             .await
             .expect("a leader");
+        within_test_timeout(until_leadership_confirmed(self.raft.metrics())).await;
     }
 
     /// Writes an arbitrary entry, and returns its index.
@@ -410,6 +414,7 @@ impl Node {
         let command = Command {
             proposals: vec![proposal],
         };
+        until_leadership_confirmed(self.raft.metrics()).await;
         let written = self.raft.client_write(command.into()).await.ok()?;
         Some(written.log_id.index)
     }
@@ -440,7 +445,8 @@ pub(crate) fn config() -> Arc<openraft::Config> {
     let config = openraft::Config {
         heartbeat_interval: 100,
         election_timeout_min: 1000,
-        election_timeout_max: 1001,
+        election_timeout_max: 61_000,
+        enable_leader_restore: Some(false),
         enable_elect: false,
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,

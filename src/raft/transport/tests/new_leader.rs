@@ -1,123 +1,101 @@
-//! Tests which entries a new leader sends before it knows how much of its log a member has.
-//!
-//! The leader's client avoids resending committed entries. If a request needs several calls, the
-//! client first leaves out its committed entries, but keeps at least the last entry. If the member
-//! accepts that, it has all earlier entries too. Otherwise the client starts at the beginning, and
-//! sends as many entries as fit into one call. In these tests, that is one entry.
+//! Tests the first and the last steps of a leadership.
 
-use keswick_base::limits::APPEND_BYTES_MAX;
-use keswick_state_machine::{Command, Op, Proposal};
-use keswick_storage::{LogId, TypeConfig, Vote};
-use openraft::error::RPCError;
-use openraft::network::RaftNetwork as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{CommittedLeaderId, Entry, EntryPayload};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use super::harness::{Node, rpc_timeout_ms};
-use crate::transport::network::NodeClient;
+use keswick_storage::{NoopDiskHooks, new_log_id};
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::network::RaftNetworkV2 as _;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 
-/// Term in which all entries were written.
-const OLD_TERM: u64 = 3;
+use super::duplicates::{CallRecorder, DuplicatingNetwork};
+use super::harness::{Node, config, form_cluster, rpc_timeout_ms, within_test_timeout};
 
-const LAST_INDEX: u64 = 5;
-
-fn log_id(leader: &Node, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(OLD_TERM, leader.id), index)
-}
-
-/// Returns an entry that is too large to share a call with another such entry.
-fn large_entry(leader: &Node, index: u64) -> Entry<TypeConfig> {
-    let name = "k".repeat(APPEND_BYTES_MAX * 2 / 3);
-    let proposals = vec![Proposal {
-        request_id: u128::from(index),
-        op: Op::DeleteKey { name },
-    }];
-    Entry {
-        log_id: log_id(leader, index),
-        payload: EntryPayload::Normal(Command { proposals }.into()),
-    }
-}
-
-/// Starts a leader, and a member that has the entries up to `last_stored`. Returns them with the
-/// leader's client.
-async fn start_pair(last_stored: u64) -> (Node, Node, NodeClient) {
-    let (leader, member) = (Node::start("one").await, Node::start("two").await);
-    let mut client = leader.client_of(&member).await;
-    for index in 0..=last_stored {
-        let request = AppendEntriesRequest {
-            vote: Vote::new_committed(OLD_TERM, leader.id),
-            prev_log_id: index.checked_sub(1).map(|index| log_id(&leader, index)),
-            entries: vec![large_entry(&leader, index)],
-            leader_commit: None,
-        };
-        let response = client.append_entries(request, rpc_timeout_ms(30_000)).await;
-        assert!(response.expect("a response").is_success());
-    }
-    (leader, member, client)
-}
-
-/// Returns a request in which the leader of the next term sends the entries `first..=last`. All
-/// entries are committed.
-fn request_after_election(
-    leader: &Node,
-    first: u64,
-    last: u64,
-) -> AppendEntriesRequest<TypeConfig> {
-    AppendEntriesRequest {
-        vote: Vote::new_committed(OLD_TERM + 1, leader.id),
-        prev_log_id: Some(log_id(leader, first - 1)),
-        entries: (first..=last)
-            .map(|index| large_entry(leader, index))
-            .collect(),
-        leader_commit: Some(log_id(leader, LAST_INDEX)),
-    }
-}
-
-/// Sends all entries from index 1 on to a member that has those up to `last_stored`. Returns the
-/// index of the last entry that the member acknowledges in its response.
-async fn acknowledged_after_election(last_stored: u64) -> u64 {
-    let (leader, _member, mut client) = start_pair(last_stored).await;
-    let request = request_after_election(&leader, 1, LAST_INDEX);
-    match client.append_entries(request, rpc_timeout_ms(30_000)).await {
-        Ok(AppendEntriesResponse::Success) => LAST_INDEX,
-        Ok(AppendEntriesResponse::PartialSuccess(Some(last))) => last.index,
-        other => panic!("the member accepted no entry: {other:?}"),
-    }
-}
-
+/// Nothing is committed until a majority has the new leader's blank entry, so resending old entries
+/// would lengthen each failover on a slow link.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_has_the_committed_entries_needs_only_one_call() {
-    assert_eq!(acknowledged_after_election(LAST_INDEX).await, LAST_INDEX);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lacks_committed_entries_receives_them_in_order() {
-    // The member has only entry 0, so it refuses the last entry, and then receives entry 1.
-    assert_eq!(acknowledged_after_election(/* last_stored */ 0).await, 1);
-}
-
-/// openraft finds the end of a member's log by a binary search. The first call of a search step
-/// already gives the answer, so the client fails the second one, and openraft moves on to a later
-/// position. The error is `Network`, which causes no backoff, unlike `Unreachable`.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_second_call_of_a_search_step_fails_once_without_a_backoff() {
-    let (leader, _member, mut client) = start_pair(LAST_INDEX).await;
-    let mut send = async |first, last| {
-        let request = request_after_election(&leader, first, last);
-        client.append_entries(request, rpc_timeout_ms(30_000)).await
+async fn a_new_leader_resends_no_entries_that_a_member_has() {
+    let recorder = CallRecorder::default();
+    let recorded = |network| DuplicatingNetwork {
+        network,
+        recorder: recorder.clone(),
     };
+    let successor = Node::start_with("two", Arc::new(NoopDiskHooks), config(), recorded).await;
+    let nodes = [Node::start("one").await, successor];
+    form_cluster(&nodes).await;
+    let mut last_index = 0;
+    for number in 0..40 {
+        last_index = nodes[0].write(number).await;
+    }
 
-    // The first call of a step passes.
-    assert!(send(1, 2).await.expect("a response").is_success());
+    nodes[0]
+        .elections
+        .forget_leader()
+        .await
+        .expect("Raft is running");
+    nodes[1]
+        .elections
+        .forget_leader()
+        .await
+        .expect("Raft is running");
+    nodes[1].elections.campaign().await;
+    let blank_entry = last_index + 1;
+    within_test_timeout(nodes[0].storage.wait_applied(blank_entry))
+        .await
+        .expect("applied");
 
-    // A call that begins right after the acknowledged entry 2 continues that step, and fails.
-    let continued = send(3, 4).await;
-    assert!(
-        matches!(continued, Err(RPCError::Network(_))),
-        "{continued:?}"
-    );
+    assert_eq!(recorder.sent_indexes(), BTreeSet::from([blank_entry]));
+}
 
-    // Near the end of the log, no later position is left to test, so openraft's next step begins at
-    // entry 3 again. This time the call must pass, or the search would never end.
-    assert!(send(3, 4).await.expect("a response").is_success());
+/// A leader that has removed itself leads for a moment longer, and may be asked for another change.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_leader_steps_down_and_survives_another_change() {
+    let nodes = [Node::start("one").await, Node::start("two").await];
+    let [leader, other] = &nodes;
+    form_cluster(&nodes).await;
+
+    let removal = ChangeMembers::RemoveVoters(BTreeSet::from([leader.id]));
+    let removed = leader.raft.change_membership(removal, /* retain */ false);
+    within_test_timeout(removed).await.expect("removed");
+    // Ignore the result, which depends on whether the node still leads.
+    let _ = leader
+        .raft
+        .add_learner(other.id, other.member.clone(), false)
+        .await;
+
+    let wait = leader.raft.wait(None);
+    let stepped_down = wait.metrics(|metrics| !metrics.state.is_leader(), "the node steps down");
+    let metrics = within_test_timeout(stepped_down)
+        .await
+        .expect("Raft is running");
+    assert_eq!(metrics.running_state, Ok(()));
+}
+
+/// The hint lets a leader continue at the end of a member's log, instead of searching for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_lacks_entries_names_the_end_of_its_log() {
+    let nodes = [Node::start("one").await, Node::start("two").await];
+    let [leader, member] = &nodes;
+    form_cluster(&nodes).await;
+    let last_index = leader.write(0).await;
+
+    let vote = leader.raft.metrics().borrow_watched().vote;
+    let log_id = |index| new_log_id(vote.leader_id.term, leader.id, index);
+    let request = AppendEntriesRequest {
+        vote,
+        prev_log_id: Some(log_id(last_index + 1000)),
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    let mut client = leader.client_of(member).await;
+    let response = client.append_entries(request, rpc_timeout_ms(30_000)).await;
+
+    let Ok(Err(AppendError::Conflict {
+        hint: Some(hint), ..
+    })) = response
+    else {
+        panic!("no conflict with a hint: {response:?}");
+    };
+    assert_eq!(hint.log_ids.last(), Some(&log_id(last_index)));
 }

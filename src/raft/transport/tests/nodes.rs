@@ -15,9 +15,10 @@ use std::time::Duration;
 use keswick_base::tasks::task;
 use keswick_state_machine::Command;
 use keswick_storage::{TypeConfig, Vote};
-use openraft::error::{RPCError, Unreachable};
-use openraft::network::RaftNetwork as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{RPCError, Unreachable};
+use openraft::network::RaftNetworkV2 as _;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::runtime::{Builder, Handle};
 
 use super::harness::{Node, authorities, rpc_timeout_ms, within_test_timeout};
@@ -54,7 +55,12 @@ async fn raft_runs_over_the_transport() {
     let snapshot = one.raft.wait(None);
     let snapshot = snapshot.metrics(|metrics| metrics.snapshot.is_some(), "a snapshot");
     within_test_timeout(snapshot).await.expect("a snapshot");
-    let last = one.raft.metrics().borrow().last_log_index.expect("a log");
+    let last = one
+        .raft
+        .metrics()
+        .borrow_watched()
+        .last_log_index
+        .expect("a log");
     one.raft
         .trigger()
         .purge_log(last)
@@ -86,7 +92,11 @@ async fn raft_runs_over_the_transport() {
         // Retry: a vote is rejected while the leader's lease lasts, and is lost if its response is
         // late.
         while two.try_write(100).await.is_none() {
-            two.raft.trigger().elect().await.expect("Raft is running");
+            two.raft
+                .trigger()
+                .elect(/* pre_vote */ false)
+                .await
+                .expect("Raft is running");
             let wait = two.raft.wait(Some(Duration::from_secs(2)));
             let _ = wait
                 .current_leader(two.id, "the node becomes the leader")
@@ -114,7 +124,15 @@ async fn leadership_checks_and_votes_share_a_connection() {
     for _ in 0..20 {
         // `get_read_log_id` checks the leadership with a round of heartbeats. Retry, because on a
         // busy machine a response may arrive too late.
-        within_test_timeout(async { while one.raft.get_read_log_id().await.is_err() {} }).await;
+        within_test_timeout(async {
+            while one
+                .raft
+                .get_read_log_id(openraft::ReadPolicy::ReadIndex)
+                .await
+                .is_err()
+            {}
+        })
+        .await;
     }
     assert_eq!(one.connector.dial_count(), dial_count);
 }
@@ -135,14 +153,11 @@ async fn a_call_in_the_name_of_another_node_is_refused() {
         let refused = client.append_entries(request, rpc_timeout_ms(10_000)).await;
         assert!(matches!(refused, Err(RPCError::Unreachable(_))));
     }
-    let metrics = two.raft.metrics().borrow().clone();
-    assert_eq!(metrics.vote, Vote::default());
+    let metrics = two.raft.metrics().borrow_watched().clone();
+    assert_eq!(metrics.current_term, 0);
     let own = heartbeat(Vote::new_committed(5, one.id));
     let response = client.append_entries(own, rpc_timeout_ms(10_000)).await;
-    assert_eq!(
-        response.expect("a response"),
-        AppendEntriesResponse::Success
-    );
+    assert_eq!(response.expect("a response"), Ok(None));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -422,7 +437,7 @@ async fn a_stopped_node_is_unreachable() {
     for _ in 0..3 {
         let request = heartbeat(Vote::new_committed(1, one.id));
         let error = client.append_entries(request, rpc_timeout_ms(10_000)).await;
-        let unreachable = |error: &Unreachable| error.to_string().contains("refused");
+        let unreachable = |error: &Unreachable<TypeConfig>| error.to_string().contains("refused");
         assert!(
             matches!(&error, Err(RPCError::Unreachable(error)) if unreachable(error)),
             "{error:?}"

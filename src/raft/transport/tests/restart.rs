@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use keswick_base::testing::polling;
 use keswick_storage::test_voter::FakeVoter;
-use keswick_storage::{Entry, LogId, Member, NoopDiskHooks, Storage, Vote};
+use keswick_storage::{Entry, Member, NoopDiskHooks, Storage, Vote, new_log_id};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
-use openraft::{CommittedLeaderId, EntryPayload, Membership};
+use openraft::{EntryPayload, Membership, ReadPolicy};
 
 use super::harness::{config, open, within_test_timeout};
 use crate::local_node::Raft;
@@ -15,8 +15,8 @@ use crate::local_node::Raft;
 /// The log entries are durable, but the commit index is not. Reads must wait for all entries,
 /// because each may have been acknowledged.
 ///
-/// openraft would let a former leader continue in its old term, and serve reads at the commit index
-/// that it remembers. In a new term, reads wait for that term's first entry, which follows all
+/// A former leader that continued in its old term would serve reads at the commit index that it
+/// remembers. In a new term, reads wait for that term's first entry, which follows all
 /// others.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
@@ -33,10 +33,10 @@ async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
     let voters = BTreeSet::from([id, other_id]);
     let members: BTreeMap<_, _> = voters.iter().map(|id| (*id, Member::default())).collect();
     let entry = |index, payload| Entry {
-        log_id: LogId::new(CommittedLeaderId::new(1, id), index),
+        log_id: new_log_id(1, id, index),
         payload,
     };
-    let membership = Membership::new(vec![voters], members);
+    let membership = Membership::new(vec![voters], members).expect("a membership");
     let mut entries = vec![entry(0, EntryPayload::Membership(membership))];
     entries.extend((1..10).map(|index| entry(index, EntryPayload::Blank)));
     let last = entries.last().map(|entry| entry.log_id);
@@ -50,16 +50,19 @@ async fn reads_on_a_restarted_leader_wait_for_its_whole_log() {
     let raft = Raft::new(id, config(), network, log, state)
         .await
         .expect("consensus");
-    raft.trigger().elect().await.expect("consensus");
+    raft.trigger()
+        .elect(/* pre_vote */ false)
+        .await
+        .expect("consensus");
     let read = within_test_timeout(async {
         loop {
-            if let Ok((read, _applied)) = raft.get_read_log_id().await {
+            if let Ok((read, _applied)) = raft.get_read_log_id(ReadPolicy::ReadIndex).await {
                 break read;
             }
             polling::pause().await;
         }
     })
     .await;
-    assert!(read >= last, "{read:?}");
+    assert!(Some(*read.log_id()) >= last, "{read:?}");
     raft.shutdown().await.expect("Raft shuts down");
 }

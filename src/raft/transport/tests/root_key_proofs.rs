@@ -9,10 +9,12 @@ use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH};
 use keswick_state_machine::level::NAMED_ADMINS_LEVEL;
 use keswick_state_machine::{AdminRecord, Command, Op, Proposal, RootKeyInfo};
+use keswick_storage::new_log_id;
 use keswick_storage::{Entry, LogId, Vote};
-use openraft::network::RaftNetwork as _;
+use openraft::EntryPayload;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::network::RaftNetworkV2 as _;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{CommittedLeaderId, EntryPayload};
 
 use super::harness::{Node, form_cluster, keyring, rpc_timeout_ms, within_test_timeout};
 
@@ -48,7 +50,7 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
         name: "app".to_owned(),
     }]);
     // The entry doesn't follow the leader's log, so Raft responds to it without storing it.
-    let log_id = |index| LogId::new(CommittedLeaderId::new(99, peer.id), index);
+    let log_id = |index| new_log_id(99, peer.id, index);
     let append = AppendEntriesRequest {
         vote: Vote::new_committed(99, peer.id),
         prev_log_id: Some(log_id(100)),
@@ -118,7 +120,7 @@ async fn an_empty_node_takes_no_admin_from_a_node_without_the_root_key() {
         .await
         .expect("built");
 
-    let vote = sender.raft.metrics().borrow().vote;
+    let vote = sender.raft.metrics().borrow_watched().vote;
     let append = AppendEntriesRequest {
         vote,
         prev_log_id: Some(LogId::new(log_id.leader_id, log_id.index - 1)),

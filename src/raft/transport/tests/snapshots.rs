@@ -2,10 +2,12 @@
 //! doesn't block other calls.
 
 use bytes::Bytes;
-use keswick_storage::{LeaderHistory, LogId, SnapshotMeta, StoredMembership, Vote};
-use openraft::network::RaftNetwork as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{CommittedLeaderId, Membership};
+use keswick_storage::new_log_id;
+use keswick_storage::{LeaderHistory, SnapshotMeta, StoredMembership, Vote};
+use openraft::Membership;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::network::RaftNetworkV2 as _;
+use openraft::raft::AppendEntriesRequest;
 use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,16 +28,15 @@ fn header(from: &Node, bytes: u64) -> Part {
 }
 
 fn header_of(from: &Node, vote: &Vote, bytes: u64) -> Part {
-    let position = LogId::new(CommittedLeaderId::new(1, from.id), 9);
+    let position = new_log_id(1, from.id, 9);
     let voters = [[from.id].into()];
     let nodes = std::collections::BTreeMap::from([(from.id, from.member.clone())]);
     let meta = SnapshotMeta {
         last_log_id: Some(position),
         last_membership: StoredMembership::new(
             Some(position),
-            Membership::new(voters.to_vec(), nodes),
+            Membership::new(voters.to_vec(), nodes).expect("a membership"),
         ),
-        snapshot_id: "a snapshot".to_owned(),
     };
     Part::Header(convert::snapshot_header_to(
         vote,
@@ -121,7 +122,7 @@ async fn incomplete_or_invalid_snapshots_are_rejected() {
     let refused = send_parts(vec![header(&one, 5), chunk(), trailer(b"image")]).await;
     assert!(refused.contains("the snapshot was rejected"), "{refused}");
     assert!(!refused.contains("has stopped"), "{refused}");
-    let metrics = two.raft.metrics().borrow().clone();
+    let metrics = two.raft.metrics().borrow_watched().clone();
     assert!(metrics.running_state.is_ok() && metrics.snapshot.is_none());
 
     // The header names another node as the sender.
@@ -183,7 +184,7 @@ async fn stalled_snapshots_do_not_block_other_calls() {
             let result = client
                 .append_entries(heartbeat, rpc_timeout_ms(10_000))
                 .await;
-            assert_eq!(result.expect("a response"), AppendEntriesResponse::Success);
+            assert_eq!(result.expect("a response"), Ok(None));
         }
         drop(release_sender);
     };
@@ -201,7 +202,7 @@ async fn receiving_a_snapshot_counts_as_leader_contact() {
     };
     // `two` would vote for another node only while it has no contact with its leader `one`. Stop
     // the heartbeats, and wait until the contact is lost.
-    let vote = one.raft.metrics().borrow().vote;
+    let vote = one.raft.metrics().borrow_watched().vote;
     one.raft.runtime_config().heartbeat(false);
     within_test_timeout(async { while !would_vote(two, three).await {} }).await;
 

@@ -11,6 +11,7 @@
 //! leaders* has the first entry of each term. A key or a key version is identified by the ID of the
 //! request that created it.
 
+use crate::types::new_log_id;
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
@@ -18,7 +19,6 @@ use keswick_state_machine::{
     Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, Sealed, SealedVersion, VersionRecord,
     VersionStage,
 };
-use openraft::CommittedLeaderId;
 
 use super::*;
 
@@ -26,7 +26,7 @@ const NO_FINGERPRINTS: &[EntryFingerprint] = &[];
 const NO_ENTRIES: &[Entry] = &[];
 
 fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, 1), index)
+    new_log_id(term, 1, index)
 }
 
 /// Returns an entry with one request, or a blank entry if `request_id` is 0.
