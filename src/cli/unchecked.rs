@@ -1,6 +1,6 @@
 //! Prints the notices of checks, such as why a check has no complete result.
 
-use keswick_deployment::unchecked::{Notice, Unchecked};
+use keswick_client::unchecked::{Notice, Unchecked};
 
 use crate::terminal::output::{Output, print_labeled_error, print_note};
 

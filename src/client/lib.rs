@@ -3,7 +3,8 @@
 //! Requests, retries and server selection follow the official client, with two differences: a
 //! request is never resent without its body, and a name can't change the route of a request.
 //!
-//! Start with [`Client`].
+//! Start with [`Client`]. [`concurrent_reads`] sends a request for each of many names, and
+//! [`rights`] finds out which requests the user may send.
 
 mod limits;
 mod survey;
@@ -39,6 +40,7 @@ use crate::transport::{CONNECT_TIMEOUT, FAILOVER_CONNECT_TIMEOUT};
 mod backup;
 mod balance;
 mod cluster;
+pub mod concurrent_reads;
 mod dispatch;
 mod endpoint;
 mod error;
@@ -49,12 +51,14 @@ mod policies;
 mod progress;
 mod restore;
 mod retry;
+pub mod rights;
 mod secrets;
 mod signing;
 mod silence;
 mod snapshot;
 mod stream;
 mod transport;
+pub mod unchecked;
 mod vault_keys;
 pub mod wait;
 
@@ -65,6 +69,7 @@ pub use keswick_http_client::tls::{Credentials, TrustedServerCertificates};
 pub use progress::{DisplayActivity, Progress};
 pub use snapshot::SavedSnapshot;
 pub use stream::LogStream;
+pub use survey::survey_failure;
 
 use balance::Balancer;
 use endpoint::Endpoint;

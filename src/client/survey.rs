@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_diagnosis::SurveyFailure;
 use keswick_resolver::Resolver;
 use keswick_wire::audit_search::{AuditQuery, SearchPart};
 use keswick_wire::diagnosis::{Survey, parse_survey};
@@ -32,6 +33,20 @@ const SURVEY_BYTES_MAX: usize = 64 << 20;
 
 /// Timeout for a reload. It exceeds the default timeout of the route.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Classifies the error of a request for a survey. Status 404 means that the server lacks the
+/// route.
+pub fn survey_failure(error: ClientError) -> SurveyFailure {
+    let absence = error.absence_cause();
+    match error {
+        ClientError::Api { status: 404, .. } => SurveyFailure::Unsupported,
+        ClientError::Api { message, .. } => SurveyFailure::Rejected(message),
+        ClientError::Connection { cause, .. } => {
+            SurveyFailure::Unreachable(absence.with_text(cause))
+        }
+        error => SurveyFailure::Unreachable(absence.with_text(error.to_string())),
+    }
+}
 
 impl Client {
     /// Sends `POST /v1/reload` to all servers concurrently, without retries: after a reload, the

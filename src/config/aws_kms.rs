@@ -2,13 +2,12 @@
 
 use keswick_base::name::is_valid_name;
 
+use keswick_wire::aws_kms::DEFAULT_CLIENTS_KEY;
+
 use crate::client_certificates::read_requirement;
 use crate::error::ConfigError;
 use crate::reader::Reader;
 use crate::section::Section;
-
-/// Default of the setting `aws_kms.clients_key`.
-pub const DEFAULT_CLIENTS_KEY: &str = "aws-kms-clients";
 
 /// Settings of the `aws_kms` section.
 pub struct AwsKmsConfig {

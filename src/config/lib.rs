@@ -58,7 +58,7 @@ use keswick_telemetry::levels::Module;
 use zeroize::Zeroizing;
 
 pub use audit::AuditConfig;
-pub use aws_kms::{AwsKmsConfig, DEFAULT_CLIENTS_KEY};
+pub use aws_kms::AwsKmsConfig;
 pub use cache::CacheConfig;
 pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 pub use error::ConfigError;

@@ -16,7 +16,7 @@ use keswick_base::os::files;
 use keswick_base::text::quoting::{powershell_string, shell_word};
 
 use crate::DeploymentError;
-use crate::written_environment::Assignment;
+use crate::assignment::Assignment;
 
 /// Name of the file with the certificates that clients trust.
 pub const SERVER_CERTIFICATES: &str = "servers.crt";

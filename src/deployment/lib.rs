@@ -5,17 +5,14 @@
 //! * [`recovery`] saves the directory in the backup folder, for the recovery key.
 //! * [`restore`] checks a kept copy of the directory against a snapshot.
 //! * [`playbook`] plans what Ansible changes on each host, and checks the results.
-//! * [`access`] has the presets of policies, and finds out who may use which keys.
 //! * [`grant`] writes the credentials and settings of an application.
-//! * [`concurrent_reads`] sends a request for each of many names.
 //!
 //! This crate never prints or prompts. It returns its warnings, or passes them to the caller's list
 //! or callback.
 
-pub mod access;
 pub mod add_node;
 pub mod api_key_file;
-pub mod concurrent_reads;
+pub mod assignment;
 pub mod directory;
 pub mod environment_file;
 mod error;
@@ -26,10 +23,7 @@ pub mod playbook;
 pub mod recovery;
 pub mod renew;
 pub mod restore;
-pub mod rights;
 pub mod save_id;
-pub mod survey;
-pub mod unchecked;
 pub mod written_environment;
 
 pub use error::DeploymentError;

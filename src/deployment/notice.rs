@@ -1,6 +1,6 @@
 //! What an operation tells the user besides its result.
 
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// Passes each of the `warnings` to `notify`.
 pub(crate) fn warn_all(notify: fn(Notice), warnings: impl IntoIterator<Item = String>) {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use keswick_access::authz::pattern::Pattern;
-use keswick_deployment::access::assignments::Assignment;
-use keswick_deployment::access::policies::rules_of;
-use keswick_deployment::access::preset::Preset;
-use keswick_deployment::access::users::{changes_policies, key_routes};
-use keswick_deployment::access::{applications, default_keys};
+use keswick_application_rights::assignments::Assignment;
+use keswick_application_rights::policies::rules_of;
+use keswick_application_rights::preset::Preset;
+use keswick_application_rights::users::changes_policies;
+use keswick_application_rights::{applications, default_keys};
 use keswick_diagnosis::Observations;
 use keswick_wire::audit_search::ADMIN_POLICY;
 use keswick_wire::diagnosis::ClientProblemKind;
@@ -68,7 +68,7 @@ impl Application {
             ..Self::default()
         };
 
-        let mut key_routes = key_routes();
+        let mut key_routes = routes::KEY_ROUTES.to_vec();
         key_routes.extend([routes::KEY_LIST, routes::KEY_DELETED]);
 
         let with_rights = |listed: applications::Application| {

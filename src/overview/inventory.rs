@@ -5,14 +5,14 @@
 
 use std::cell::RefCell;
 
+use keswick_application_rights::policies::Policies;
+use keswick_application_rights::users::{assignments, is_clients_key};
 use keswick_base::clock::Timestamp;
 use keswick_base::text::quoting::quote;
+use keswick_client::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
+use keswick_client::rights::Rights;
+use keswick_client::unchecked::Unchecked;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::access::policies::Policies;
-use keswick_deployment::access::users::{assignments, is_clients_key};
-use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
-use keswick_deployment::rights::Rights;
-use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::{Observations, SurveyFailure};
 use keswick_wire::audit_search::ADMIN_POLICY;
 use keswick_wire::diagnosis::{NodeReport, Survey};

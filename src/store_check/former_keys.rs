@@ -1,6 +1,6 @@
 //! Finds disabled and removed keys that may once have been MinIO's default key.
 //!
-//! MinIO reads what its [default key](keswick_deployment::access::default_keys::DefaultKeys)
+//! MinIO reads what its [default key](keswick_application_rights::default_keys::DefaultKeys)
 //! encrypts only at its start. If the former default key is unusable, nothing else shows the fault
 //! until the next restart.
 //!
@@ -12,10 +12,10 @@
 
 use std::time::Duration;
 
+use keswick_application_rights::default_keys::DefaultKeys;
+use keswick_client::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
+use keswick_client::unchecked::Notice;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::access::default_keys::DefaultKeys;
-use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, KeyLocation, describe_each};
-use keswick_deployment::unchecked::Notice;
 use keswick_diagnosis::{Finding, Severity};
 use keswick_wire::key::{KeyDescription, KeyState};
 use tokio::time::timeout;

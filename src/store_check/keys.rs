@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_key_name;
+use keswick_client::concurrent_reads::ConcurrentReads;
+use keswick_client::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use keswick_client::{Client, ClientError};
-use keswick_deployment::concurrent_reads::ConcurrentReads;
-use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyState, KeyVersionDescription};
 

@@ -6,7 +6,7 @@
 //! 1. `target` finds the store's address and credentials.
 //! 2. `settings` reads the store's key server, bucket rules and log.
 //! 3. `keys` and `former_keys` look up the store's keys in the cluster. These include its former
-//!    [default keys](keswick_deployment::access::default_keys::DefaultKeys).
+//!    [default keys](keswick_application_rights::default_keys::DefaultKeys).
 //! 4. `scan` reads a sample of the objects, or all of them. With `--resume`, `journal` records the
 //!    progress.
 //! 5. With `--add-rules`, `new_rules` sets the missing encryption rules.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use keswick_deployment::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// A kind of encryption rule. Both kinds use the store's default key.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use keswick_deployment::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 use tokio::time::{Instant, sleep};
 
 use crate::inspection::{InspectedStore, ObjectState, ObjectVersion, Obstacle, SkippedCheck};

@@ -103,7 +103,7 @@ impl StoreReport {
         use crate::inspection::{KeyServer, KmsStatus};
 
         use super::settings::KeyTest;
-        use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
+        use keswick_client::concurrent_reads::keys::KeystoreThrottle;
 
         let name = || "minio-default".to_owned();
         let default_key = ClusterKey::protected(&name(), /* has_removed_key */ false);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_base::clock::Timestamp;
 use keswick_base::os::files::FileError;
-use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
+use keswick_client::concurrent_reads::keys::KeystoreThrottle;
 use tokio::time::Instant;
 
 use crate::counts::{BucketScan, Problem, is_problem};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use keswick_client::Client;
-use keswick_deployment::concurrent_reads::keys::KeystoreThrottle;
+use keswick_client::concurrent_reads::keys::KeystoreThrottle;
 
 use crate::inspection::{BucketRule, InspectedStore, KeyServer, KmsStatus, SkippedCheck};
 use crate::log::{self, Logs};

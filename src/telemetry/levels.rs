@@ -46,8 +46,8 @@ fn module_of<'a>(crate_name: &'a str, folder: &'a str) -> &'a str {
         ("http_client" | "providers", _) => "keystore",
         // These crates implement commands and log nothing.
         (
-            "backup_folder" | "deployment" | "diagnosis" | "kubernetes_kms" | "overview"
-            | "store_check",
+            "application_rights" | "backup_folder" | "deployment" | "diagnosis" | "kubernetes_kms"
+            | "overview" | "store_check",
             _,
         ) => "cli",
         _ => crate_name,

@@ -9,6 +9,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::object;
 
+/// Default of the setting `aws_kms.clients_key`.
+pub const DEFAULT_CLIENTS_KEY: &str = "aws-kms-clients";
+
 /// Request body of any AWS KMS operation. Each operation uses only some of the fields.
 #[derive(Deserialize, Default)]
 #[serde(default, rename_all = "PascalCase")]

@@ -45,6 +45,29 @@ pub const KEY_SCHEDULE: &str = "/v1/key/schedule/";
 pub const KEY_SIGN: &str = "/v1/key/sign/";
 pub const KEY_VERIFY: &str = "/v1/key/verify/";
 
+/// The routes that name one key, as policies see them, in alphabetical order.
+pub const KEY_ROUTES: [&str; 19] = [
+    KEY_CREATE,
+    KEY_DECRYPT,
+    KEY_DELETE,
+    KEY_DESCRIBE,
+    KEY_DISABLE,
+    KEY_EDIT,
+    KEY_ENABLE,
+    KEY_ENCRYPT,
+    KEY_GENERATE,
+    KEY_HMAC,
+    KEY_IMPORT,
+    KEY_PURGE,
+    KEY_REMOVE,
+    KEY_RESTORE,
+    KEY_REWRAP,
+    KEY_ROTATE,
+    KEY_SCHEDULE,
+    KEY_SIGN,
+    KEY_VERIFY,
+];
+
 // Policies
 pub const POLICY_ASSIGN: &str = "/v1/policy/assign/";
 pub const POLICY_DELETE: &str = "/v1/policy/delete/";

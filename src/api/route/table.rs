@@ -549,3 +549,22 @@ pub fn measured_routes() -> impl Iterator<Item = MeasuredRoute> {
 pub(crate) fn index_of(operation: Operation) -> Option<usize> {
     ROUTES.iter().position(|route| route.operation == operation)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reports about rights would otherwise miss a new route.
+    #[test]
+    fn clients_know_every_route_that_names_a_key() {
+        let mut paths = kes_routes()
+            .iter()
+            .map(|route| route.policy_path)
+            .filter(|path| path.starts_with(routes::KEY_PREFIX))
+            .filter(|path| ![routes::KEY_LIST, routes::KEY_DELETED].contains(path))
+            .collect::<Vec<_>>();
+        paths.sort_unstable();
+        paths.dedup();
+        assert_eq!(paths, routes::KEY_ROUTES);
+    }
+}

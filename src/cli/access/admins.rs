@@ -1,21 +1,21 @@
-//! Grants and revokes the access of [named admins](keswick_deployment::access::admins).
+//! Grants and revokes the access of [named admins](keswick_application_rights::admins).
 
 use std::path::Path;
 
+use keswick_application_rights::admins::{Grants, note_on_remaining_grants};
+use keswick_application_rights::preset::Preset;
 use keswick_base::os::files;
 use keswick_base::os::support::require_unix;
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
+use keswick_client::rights::existing_policy;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::access::admins::{Grants, note_on_remaining_grants};
-use keswick_deployment::access::preset::Preset;
 use keswick_deployment::directory::{ADMIN_ENVIRONMENT, ADMIN_KEY_FILE};
 use keswick_deployment::environment_file::with_optional_key;
 use keswick_deployment::grant::client_kind::ClientKind;
 use keswick_deployment::grant::credentials::{ClientSettings, Credentials, Written};
 use keswick_deployment::grant::other_apis::ApiSettings;
-use keswick_deployment::rights::existing_policy;
 use serde_json::json;
 
 use super::args::GrantArgs;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use keswick_deployment::access::preset::{self, Preset};
-use keswick_deployment::access::users::{Target, parse_key, parse_secret};
+use keswick_application_rights::preset::{self, Preset};
+use keswick_application_rights::users::{Target, parse_key, parse_secret};
 use keswick_deployment::grant::credentials::parse_service_directory;
 
 use crate::args::flags::ConnectionFlags;

@@ -1,9 +1,9 @@
-//! Protects the [default keys](keswick_deployment::access::default_keys) of a grant.
+//! Protects the [default keys](keswick_application_rights::default_keys) of a grant.
 
+use keswick_application_rights::default_keys::of_policy;
+use keswick_application_rights::preset::recorded_default_key;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::access::default_keys::of_policy;
-use keswick_deployment::access::preset::recorded_default_key;
 use keswick_deployment::grant::variable_files::VariableFiles;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::{KeyDescription, KeyEditRequest};

@@ -1,10 +1,10 @@
 //! `kes access ls`: lists the applications, or who can use one key or secret.
 
 use futures_util::future::select_ok;
+use keswick_application_rights::applications;
+use keswick_application_rights::users::{ALIAS_PREFIX, Report, Target};
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_deployment::access::applications;
-use keswick_deployment::access::users::{ALIAS_PREFIX, Report, Target};
 
 use super::args::AccessListArgs;
 use crate::args::positional::Arguments;

@@ -8,10 +8,10 @@ use keswick_base::clock::Timestamp;
 use keswick_base::os::atomic_file::parent_of;
 use keswick_base::text::printable::escape_path;
 use keswick_base::text::units::uptime;
+use keswick_client::unchecked::Notice;
 use keswick_cluster::scheduled_snapshot_time;
 use keswick_deployment::recovery::RecoveryKey;
 use keswick_deployment::restore::check::Check;
-use keswick_deployment::unchecked::Notice;
 use keswick_state_machine::State;
 use serde_json::json;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keswick_base::name::is_valid_name;
 use keswick_base::text::quoting::quote;
+use keswick_client::unchecked::Notice;
 use keswick_client::wait::{NotYet, check_not_blocked};
 use keswick_client::{Client, ClientError};
 use keswick_deployment::add_node::{Addition, COMMAND, Request};
@@ -13,7 +14,6 @@ use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{
     RunningCluster, UnknownCluster, Verification,
 };
-use keswick_deployment::unchecked::Notice;
 use keswick_wire::cluster::JoinRequest;
 
 use super::args::AddArgs;

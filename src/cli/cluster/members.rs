@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::os::support::require_unix;
 use keswick_base::text::quoting::quote;
+use keswick_client::unchecked::Unchecked;
 use keswick_client::{Client, ClientError};
 use keswick_deployment::DeploymentError;
 use keswick_deployment::directory::node_config::NodeConfig;
 use keswick_deployment::directory::running_cluster::{RunningCluster, UnknownCluster};
 use keswick_deployment::directory::{ADMIN_ENVIRONMENT, members};
-use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::risk_of_voter_sites;
 use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use serde_json::json;

@@ -7,10 +7,10 @@ use keswick_base::os::files;
 use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_path;
 use keswick_client::Client;
+use keswick_client::unchecked::Unchecked;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
 use keswick_deployment::directory::comparison::{Comparison, DifferenceKind};
 use keswick_deployment::recovery::save::check_next_root_key;
-use keswick_deployment::unchecked::Unchecked;
 use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 use zeroize::Zeroizing;
 

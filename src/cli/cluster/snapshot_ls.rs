@@ -12,7 +12,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::units::size;
 use keswick_client::ClientError;
-use keswick_deployment::survey::survey_failure;
+use keswick_client::survey_failure;
 use keswick_diagnosis::{KeyBackup, Observations, SurveyFailure};
 use keswick_wire::diagnosis::{NodeReport, SnapshotState, Survey};
 use serde::Serialize;

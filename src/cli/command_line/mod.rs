@@ -10,7 +10,7 @@
 //! 2. Add it to `Command` here, and run it from `run_client` in `lib.rs`. A subcommand only needs
 //!    the `args.rs` and `mod.rs` of its parent's folder. `headings.rs` groups the help texts.
 //! 3. Send its requests with `keswick_client`, and read many names with
-//!    `keswick_deployment::concurrent_reads`. Confirm a change with `report_change` in
+//!    `keswick_client::concurrent_reads`. Confirm a change with `report_change` in
 //!    `terminal/output.rs`.
 //! 4. Generate the reference with `scripts/references.sh`.
 

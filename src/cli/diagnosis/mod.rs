@@ -10,16 +10,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use keswick_api::resources::certificate_facts;
+use keswick_application_rights::default_keys::DefaultKeys;
+use keswick_application_rights::policies::Policies;
 use keswick_base::clock::Timestamp;
 use keswick_client::Client;
+use keswick_client::survey_failure;
+use keswick_client::unchecked::Unchecked;
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
-use keswick_deployment::access::default_keys::DefaultKeys;
-use keswick_deployment::access::policies::Policies;
 use keswick_deployment::directory::comparison::Comparison;
 use keswick_deployment::grant::outdated_sidecars;
 use keswick_deployment::recovery::save;
-use keswick_deployment::survey::survey_failure;
-use keswick_deployment::unchecked::Unchecked;
 use keswick_diagnosis::{
     Backup, Diagnosis, Finding, Observations, Severity, SurveyFailure, diagnose,
 };

@@ -7,8 +7,8 @@
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
 use keswick_client::Client;
-use keswick_config::DEFAULT_CLIENTS_KEY;
 use keswick_deployment::grant::other_apis::{Api, ServedApis, aws_secret};
+use keswick_wire::aws_kms::DEFAULT_CLIENTS_KEY;
 use keswick_wire::aws_secrets::AwsSecretsRequest;
 
 use super::args::IdentityAwsArgs;

@@ -1,11 +1,11 @@
 //! `kes identity info`, `ls` and `rm`: query and remove the identities that a server knows.
 
+use keswick_application_rights::admins::note_on_remaining_grants;
+use keswick_application_rights::assignments::{self, Assignment};
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_base::text::user_input;
-use keswick_deployment::access::admins::note_on_remaining_grants;
-use keswick_deployment::access::assignments::{self, Assignment};
-use keswick_deployment::rights::existing_identity;
+use keswick_client::rights::existing_identity;
 use keswick_wire::audit_search::admin_of_policy;
 use keswick_wire::identity::SelfDescription;
 use keswick_wire::policy::Patterns;

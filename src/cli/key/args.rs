@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use keswick_client::concurrent_reads::keys::KEYSTORE_RATE;
 use keswick_crypto::signing::SigningKeyType;
-use keswick_deployment::concurrent_reads::keys::KEYSTORE_RATE;
 
 use super::import_vault::args::ImportVaultArgs;
 use super::signing::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, parse_key_type};

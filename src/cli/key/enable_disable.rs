@@ -1,10 +1,10 @@
 //! `kes key enable` and `kes key disable`.
 //!
 //! `kes key disable` warns if it has disabled the
-//! [default key](keswick_deployment::access::default_keys::DefaultKeys) of an object store.
+//! [default key](keswick_application_rights::default_keys::DefaultKeys) of an object store.
 
+use keswick_application_rights::default_keys::DefaultKeys;
 use keswick_base::text::quoting::quote;
-use keswick_deployment::access::default_keys::DefaultKeys;
 use serde_json::json;
 
 use super::removed_keys::RESTART_ADVICE;

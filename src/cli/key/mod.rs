@@ -21,7 +21,7 @@ use std::io::{self, IsTerminal as _};
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
-use keswick_deployment::rights::existing_identity;
+use keswick_client::rights::existing_identity;
 use keswick_wire::audit_search::ADMIN_POLICY;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyVersionDescription;

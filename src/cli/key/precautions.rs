@@ -2,8 +2,8 @@
 
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_deployment::rights::Rights;
-use keswick_deployment::unchecked::Unchecked;
+use keswick_client::rights::Rights;
+use keswick_client::unchecked::Unchecked;
 use keswick_wire::key::DeletedKeyList;
 use keswick_wire::routes;
 

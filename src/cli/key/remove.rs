@@ -3,12 +3,12 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use keswick_application_rights::default_keys::DefaultKeys;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_deployment::access::default_keys::DefaultKeys;
-use keswick_deployment::concurrent_reads::keys::KeyLocation;
-use keswick_deployment::unchecked::Unchecked;
+use keswick_client::concurrent_reads::keys::KeyLocation;
+use keswick_client::unchecked::Unchecked;
 use keswick_wire::key::{DeletedKeyDescription, DeletedKeyList};
 use keswick_wire::routes;
 use tokio::time::{Instant, sleep_until};

@@ -7,10 +7,10 @@
 //! [added key](keswick_state_machine::RemovedStage::Added). Such a key is still listed as removed,
 //! but has no purge time.
 
+use keswick_application_rights::default_keys::DefaultKeys;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_deployment::access::default_keys::DefaultKeys;
 use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, RestoreOrPurgeRequest};
 use serde_json::json;

@@ -1,17 +1,17 @@
 //! `kes key version`: disables, enables, removes, restores and purges one version of a key.
 //!
 //! A rotation adds a version to a key. These commands need a confirmation to make a version of an
-//! object store's [default key](keswick_deployment::access::default_keys::DefaultKeys) unusable.
+//! object store's [default key](keswick_application_rights::default_keys::DefaultKeys) unusable.
 
 use std::collections::BTreeSet;
 
+use keswick_application_rights::default_keys::DefaultKeys;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
+use keswick_client::rights::Rights;
+use keswick_client::unchecked::Unchecked;
 use keswick_client::{Client, ClientError};
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_deployment::access::default_keys::DefaultKeys;
-use keswick_deployment::rights::Rights;
-use keswick_deployment::unchecked::Unchecked;
 use keswick_wire::diagnosis::NodeReport;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::RestoreOrPurgeRequest;

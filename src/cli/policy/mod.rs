@@ -5,9 +5,9 @@ mod change;
 
 use std::io::{self, IsTerminal as _};
 
+use keswick_application_rights::assignments;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
-use keswick_deployment::access::assignments;
 use keswick_wire::policy::{Patterns, PolicyDescription};
 use serde::Serialize;
 

@@ -36,7 +36,7 @@ use crate::environment_file::SERVER_CERTIFICATES;
 use crate::init::root_key_report;
 use crate::notice::{warn_all, with_warnings};
 use crate::recovery::copy_reminder;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// Name of the command in usage errors.
 pub const COMMAND: &str = "kes cluster add";

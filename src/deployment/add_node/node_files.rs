@@ -24,7 +24,7 @@ use crate::directory::layout::PlannedNode;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::{CONFIG_FILE, SERVICE_HOME, members};
 use crate::notice::with_warnings;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// Derives the configuration of the new `node` from that of `model`, with the members in `status`.
 pub(super) fn new_config(

@@ -12,7 +12,8 @@ use keswick_base::text::quoting::{Shell, powershell_string, shell_word};
 
 use super::variable_files::{AWS_VARIABLES, has_same_lines, join_lines};
 use crate::DeploymentError;
-use crate::written_environment::{Assignment, WrittenEnvironment};
+use crate::assignment::Assignment;
+use crate::written_environment::WrittenEnvironment;
 
 /// Name of the file.
 pub const AWS_FILE: &str = "aws.env";

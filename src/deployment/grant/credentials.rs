@@ -36,8 +36,8 @@ use crate::directory::certificates::LONG_LIFETIME;
 use crate::environment_file::{
     EnvironmentFile, SERVER_CERTIFICATES, VariableSet, absolute_directory,
 };
-use crate::unchecked::Notice;
 use crate::written_environment::WrittenEnvironment;
+use keswick_client::unchecked::Notice;
 
 /// Name of the file with the API key.
 pub const API_KEY_FILE: &str = "apikey";
@@ -642,7 +642,7 @@ fn endpoints(
 }
 
 /// Warns if the user's lines in `shell` override the servers or the
-/// [default key](crate::access::default_keys::DefaultKeys) of `file`.
+/// [default key](keswick_application_rights::default_keys::DefaultKeys) of `file`.
 fn warn_of_overrides(shell: &WrittenEnvironment, file: &EnvironmentFile<'_>, notify: fn(Notice)) {
     let (_generated, appended) = shell.split();
     // `servers()` doesn't read Vault's variables, so an appended `VAULT_ADDR` needs its own check.

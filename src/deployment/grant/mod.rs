@@ -16,7 +16,7 @@ pub mod variable_files;
 pub mod wanted;
 mod warnings;
 
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// The flags of a grant that concern its files. A setting without a flag keeps its value.
 pub struct FileOptions {

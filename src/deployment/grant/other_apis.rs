@@ -9,8 +9,9 @@ use keswick_base::os::support::require_unix;
 use keswick_base::secret::SecretString;
 use keswick_base::text::quoting::shell_word;
 use keswick_client::{Client, ClientError};
-use keswick_config::{DEFAULT_CLIENTS_KEY, edit};
+use keswick_config::edit;
 use keswick_crypto::signing_secret::{secret_of, unsalted_message_for};
+use keswick_wire::aws_kms::DEFAULT_CLIENTS_KEY;
 use keswick_wire::diagnosis::NodeReport;
 use keswick_wire::routes;
 use tokio::time::timeout;
@@ -20,8 +21,8 @@ use crate::directory::POSTPONED_PREFIX;
 use crate::directory::inventory::deploy_command;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::running_cluster::RunningCluster;
-use crate::rights::Rights;
-use crate::unchecked::Unchecked;
+use keswick_client::rights::Rights;
+use keswick_client::unchecked::Unchecked;
 
 /// Time after which a server counts as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -24,9 +24,9 @@ use serde_json::json;
 
 use super::FileOptions;
 use crate::DeploymentError;
-use crate::access::preset::SIDECAR_RULE;
 use crate::environment_file::{EnvironmentFile, VariableSet};
-use crate::unchecked::Notice;
+use keswick_application_rights::preset::SIDECAR_RULE;
+use keswick_client::unchecked::Notice;
 
 /// Name of a sidecar's configuration file in the directory of its application.
 pub const SIDECAR_CONFIG: &str = "sidecar.yml";

@@ -27,9 +27,9 @@ use crate::directory::certificates::{
 };
 use crate::directory::{ADMIN_ENVIRONMENT, DEFAULT_DIRECTORY};
 use crate::environment_file::{SERVER_CERTIFICATES, absolute_directory};
-use crate::unchecked::Notice;
-use crate::unchecked::Unchecked;
 use crate::written_environment::WrittenEnvironment;
+use keswick_client::unchecked::Notice;
+use keswick_client::unchecked::Unchecked;
 
 /// How an application reaches and verifies the servers.
 pub struct Servers {

@@ -7,8 +7,8 @@
 //!
 //! Each `kes access grant` writes the generated variables again. The first two files keep the lines
 //! that the user has added. In `env`, the generated commands come first, and are followed by
-//! MinIO's [default key](crate::access::default_keys::DefaultKeys) and by what the user has
-//! appended.
+//! MinIO's [default key](keswick_application_rights::default_keys::DefaultKeys) and by what the
+//! user has appended.
 //!
 //! The files of a further identity of an application are inherited: they start as copies of the
 //! first identity's files, without its credentials.
@@ -25,10 +25,11 @@ use keswick_crypto::api_key::ApiKey;
 use super::client_kind::ClientKind;
 use super::other_apis::Api;
 use super::{FileOptions, sidecar};
+use crate::assignment::Assignment;
 use crate::environment_file::{
     CERT_FILE, DEFAULT_KEY, EnvironmentFile, KEY_FILE, MINIO_CERTIFICATE_FILES, Value, VariableSet,
 };
-use crate::written_environment::{Assignment, WrittenEnvironment};
+use crate::written_environment::WrittenEnvironment;
 
 pub(super) const SHELL_FILE: &str = "env";
 pub(crate) const SERVICE_FILE: &str = "service.env";

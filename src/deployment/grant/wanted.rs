@@ -1,5 +1,6 @@
-//! Derives an application's rules and [default key](crate::access::default_keys::DefaultKeys) from
-//! the flags, its policy and its files.
+//! Derives an application's rules and
+//! [default key](keswick_application_rights::default_keys::DefaultKeys) from the flags, its policy
+//! and its files.
 //!
 //! The application's files are those that an earlier `kes access grant` has written. They set its
 //! environment variables, which differ between MinIO and other clients. A flag overrides what the
@@ -14,14 +15,14 @@ use keswick_wire::routes;
 use super::client_kind::ClientKind;
 use super::sidecar;
 use super::variable_files::VariableFiles;
-use crate::access::preset::{self, Preset, SIDECAR_RULE};
-use crate::access::{default_keys, secrets};
+use keswick_application_rights::preset::{self, Preset, SIDECAR_RULE};
+use keswick_application_rights::{default_keys, secrets};
 
 /// What the application has after the command.
 pub struct Wanted {
-    /// The [preset](crate::access::preset::Preset) of the rules. If `is_custom` is set, no preset
-    /// has produced the rules, and this is only the one that fits the files: `object-store` for
-    /// those of MinIO, otherwise `encrypt`.
+    /// The [preset](keswick_application_rights::preset::Preset) of the rules. If `is_custom` is
+    /// set, no preset has produced the rules, and this is only the one that fits the files:
+    /// `object-store` for those of MinIO, otherwise `encrypt`.
     pub preset: Preset,
     /// The rules of the policy.
     pub rules: WritePolicyRequest,

@@ -8,11 +8,11 @@ use keswick_wire::policy::PolicyResponse;
 use keswick_wire::routes;
 
 use super::wanted::Wanted;
-use crate::access::default_keys;
-use crate::access::preset::{Preset, RUSTFS_PROBE_KEY};
 use crate::environment_file::DEFAULT_KEY;
-use crate::unchecked::Notice;
-use crate::unchecked::Unchecked;
+use keswick_application_rights::default_keys;
+use keswick_application_rights::preset::{Preset, RUSTFS_PROBE_KEY};
+use keswick_client::unchecked::Notice;
+use keswick_client::unchecked::Unchecked;
 
 impl Wanted {
     /// Warns of keys that the application needs, but that are denied, overridden in the shell, or

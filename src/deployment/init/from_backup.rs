@@ -19,7 +19,7 @@ use crate::recovery::RecoveryKey;
 use crate::recovery::contents::ACCESS_FOLDERS;
 use crate::recovery::open::Opened;
 use crate::recovery::save::{Current, add_known_file};
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// Folder in the new directory that has the kept directory while a restore is prepared.
 const UNPACKED_FOLDER: &str = ".unpacked";

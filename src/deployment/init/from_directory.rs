@@ -39,7 +39,7 @@ use crate::environment_file::SERVER_CERTIFICATES;
 use crate::notice::{warn_all, with_warnings};
 use crate::recovery;
 use crate::restore::{root_keys, settings};
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// The cluster that was prepared.
 pub(super) struct Prepared {

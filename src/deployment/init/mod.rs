@@ -44,7 +44,7 @@ use crate::environment_file::{
 use crate::grant::other_apis::Api;
 use crate::notice::with_warnings;
 use crate::recovery::{self, RecoveryKey};
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// End of the instructions for a directory that reuses a
 /// [root key](keswick_crypto::at_rest::RootKey), but nothing else.

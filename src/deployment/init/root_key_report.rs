@@ -12,7 +12,7 @@ use keswick_config::edit;
 use keswick_node::{KeyProtection, RootKeyFile, service_list};
 
 use crate::directory::node_config::NodeConfig;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// Reports on the `nodes`, without repeating what they have in common.
 pub(crate) fn report(nodes: &[NodeConfig], notify: fn(Notice)) {

@@ -17,7 +17,7 @@ use crate::directory::deployed::PlannedRestore;
 use crate::directory::root_key_archive;
 use crate::notice::with_warnings;
 use crate::restore::root_keys;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// The snapshot that the new cluster will restore.
 pub(super) struct ChosenSnapshot {

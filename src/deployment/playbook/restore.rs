@@ -19,7 +19,7 @@ use crate::directory::deployed::{Deployed, PlannedRestore};
 use crate::directory::refused;
 use crate::directory::running_cluster::RunningCluster;
 use crate::restore::restored::{report_other_snapshots, warn_of_missing_keys};
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 const HAS_CHANGED: &str = "the file has changed since 'kes init' checked it";
 

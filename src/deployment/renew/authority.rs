@@ -30,7 +30,7 @@ use crate::directory::comparison::Comparison;
 use crate::directory::refused;
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::recovery::copy_reminder;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 impl Directory<'_> {
     /// Creates the next authority unless it exists, and adds it to the file for clients.

@@ -40,7 +40,7 @@ use crate::directory::refused;
 use crate::directory::running_cluster::{RunningCluster, UserCredentials, Verification};
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::notice::warn_all;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// What the operator has specified about the renewal.
 pub struct Request<'a> {

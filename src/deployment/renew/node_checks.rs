@@ -15,7 +15,7 @@ use crate::directory::key_pairs;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::refused;
 use crate::environment_file::SERVER_CERTIFICATES;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 impl Directory<'_> {
     /// Returns whether all `nodes` present a certificate of a trusted CA of the operator.

@@ -17,7 +17,7 @@ use crate::directory::layout::PlannedNode;
 use crate::directory::refused;
 use crate::environment_file::SERVER_CERTIFICATES;
 use crate::notice::with_warnings;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// Why the certificates of the nodes are renewed.
 #[derive(Clone, Copy, PartialEq, Eq)]

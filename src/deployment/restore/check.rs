@@ -17,7 +17,7 @@ use crate::notice::with_warnings;
 use crate::recovery::RecoveryKey;
 use crate::recovery::contents::Contents;
 use crate::recovery::open::Opened;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// The files that a restore would have, apart from the snapshot.
 pub struct Check<'a> {

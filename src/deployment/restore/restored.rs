@@ -13,7 +13,7 @@ use keswick_cluster::scheduled_snapshot_time;
 use keswick_diagnosis::Observations;
 use keswick_wire::cluster::RestoreSummary;
 
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// How long the nodes may take to list the files of the restored cluster.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);

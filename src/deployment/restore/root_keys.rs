@@ -21,7 +21,7 @@ use crate::DeploymentError;
 use crate::directory::node_config::NodeConfig;
 use crate::directory::refused;
 use crate::notice::warn_all;
-use crate::unchecked::Notice;
+use keswick_client::unchecked::Notice;
 
 /// A root key file with the keys that a snapshot needs.
 pub(crate) struct FittedKeys {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use keswick_base::secret::SecretString;
 use keswick_client::ClientError;
-use keswick_config::DEFAULT_CLIENTS_KEY;
 use keswick_crypto::signing_secret::secret_of;
 use keswick_deployment::grant::aws_file::{self, AWS_FILE};
 use keswick_deployment::grant::credentials::Credentials;
 use keswick_deployment::grant::other_apis::{Api, ApiSettings, ServedApis, aws_secret};
+use keswick_wire::aws_kms::DEFAULT_CLIENTS_KEY;
 use keswick_wire::error::KEY_NOT_FOUND;
 use tokio::time::{Instant, sleep};
 

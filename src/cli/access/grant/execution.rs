@@ -1,16 +1,16 @@
 //! Makes the planned changes: first at the server, then in the files.
 //!
 //! For MinIO, a grant also looks after the
-//! [default key](keswick_deployment::access::default_keys::DefaultKeys). It checks that the key
+//! [default key](keswick_application_rights::default_keys::DefaultKeys). It checks that the key
 //! exists, and protects it and the keys that it replaces against removal.
 
+use keswick_application_rights::default_keys;
+use keswick_application_rights::preset::default_key_rule;
 use keswick_client::ClientError;
-use keswick_config::DEFAULT_CLIENTS_KEY;
-use keswick_deployment::access::default_keys;
-use keswick_deployment::access::preset::default_key_rule;
+use keswick_client::unchecked::Unchecked;
 use keswick_deployment::grant::credentials::{ClientSettings, Written};
 use keswick_deployment::grant::other_apis::Api;
-use keswick_deployment::unchecked::Unchecked;
+use keswick_wire::aws_kms::DEFAULT_CLIENTS_KEY;
 
 use super::plan::Plan;
 use super::{Grant, indented};

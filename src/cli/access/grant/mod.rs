@@ -10,12 +10,12 @@ mod report;
 
 use std::path::Path;
 
+use keswick_application_rights::admins::identity_of;
+use keswick_application_rights::preset::{self, Preset};
+use keswick_application_rights::secrets;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::quoting::quote;
 use keswick_client::Client;
-use keswick_deployment::access::admins::identity_of;
-use keswick_deployment::access::preset::{self, Preset};
-use keswick_deployment::access::secrets;
 use keswick_deployment::directory::inventory;
 use keswick_deployment::grant::FileOptions;
 use keswick_deployment::grant::credentials::Credentials;

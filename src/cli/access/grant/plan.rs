@@ -7,18 +7,18 @@
 //! directories.
 //!
 //! A policy can record the name of the
-//! [default key](keswick_deployment::access::default_keys::DefaultKeys) in a rule. Without such a
+//! [default key](keswick_application_rights::default_keys::DefaultKeys) in a rule. Without such a
 //! rule, the name is inferred from the policy's key pattern.
 
 use std::collections::BTreeSet;
 
-use keswick_base::text::quoting::quote;
-use keswick_client::ClientError;
-use keswick_deployment::access::default_keys;
-use keswick_deployment::access::overlap;
-use keswick_deployment::access::preset::{
+use keswick_application_rights::default_keys;
+use keswick_application_rights::overlap;
+use keswick_application_rights::preset::{
     Preset, SIDECAR_RULE, creation_rule, default_key_rule, newer_rules, recorded_default_key,
 };
+use keswick_base::text::quoting::quote;
+use keswick_client::ClientError;
 use keswick_deployment::grant::client_kind::ClientKind;
 use keswick_deployment::grant::credentials::Credentials;
 use keswick_deployment::grant::trust::Servers;

@@ -80,7 +80,7 @@ impl Grant<'_> {
 
     /// Warns if the application has a policy already, but the command has found none of its files.
     /// The command then had to guess the application's settings, its
-    /// [default key](keswick_deployment::access::default_keys::DefaultKeys), and whether it is
+    /// [default key](keswick_application_rights::default_keys::DefaultKeys), and whether it is
     /// MinIO.
     fn warn_of_guesses(&self, plan: &Plan) {
         if plan.changes_only_rules {

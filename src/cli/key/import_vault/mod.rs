@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use keswick_base::text::quoting::quote;
+use keswick_client::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use keswick_client::{Client, ClientError};
-use keswick_deployment::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
 use keswick_providers::vault::TransitSource;
 use keswick_wire::key::KeyDescription;
 

@@ -4,9 +4,9 @@ mod printer;
 mod unused;
 
 use keswick_base::text::quoting::quote;
+use keswick_client::concurrent_reads::keys::describe_each;
+use keswick_client::rights::Rights;
 use keswick_client::{Client, ClientError};
-use keswick_deployment::concurrent_reads::keys::describe_each;
-use keswick_deployment::rights::Rights;
 use keswick_wire::error::{KEY_NOT_FOUND, NOT_ALLOWED};
 use keswick_wire::key::KeyDescription;
 use keswick_wire::routes;

@@ -17,7 +17,6 @@ use super::access::{Application, outdated_files};
 use super::minio::mentions_key;
 use super::{Inventory, Plan, refusals};
 use crate::DeploymentError;
-use crate::access::default_keys::existing_key;
 use crate::api_key_file::read_api_key;
 use crate::directory::deployed::Deployed;
 use crate::directory::running_cluster::RunningCluster;
@@ -28,6 +27,7 @@ use crate::playbook::report::Report;
 use crate::playbook::restart::unhealthy_members;
 use crate::playbook::steps::Steps;
 use crate::written_environment::WrittenEnvironment;
+use keswick_application_rights::default_keys::existing_key;
 
 /// Name of the default key that the playbook creates.
 pub(super) const DEFAULT_KEY_NAME: &str = "minio-default";

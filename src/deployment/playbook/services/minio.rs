@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use keswick_base::secret::SecretBytes;
 
 use super::access::{Access, Application};
+use crate::assignment::Assignment;
 use crate::environment_file::{SERVER_CERTIFICATES, VariableSet};
 use crate::grant::sidecar::SIDECAR_CONFIG;
 use crate::playbook::report::Report;
-use crate::written_environment::{Assignment, WrittenEnvironment};
+use crate::written_environment::WrittenEnvironment;
 
 /// The file with the operator's variables of MinIO.
 pub(super) const DEFAULTS_FILE: &str = "/etc/default/minio";

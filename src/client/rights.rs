@@ -3,8 +3,8 @@
 //! Some commands send optional requests, for example to print a warning. They check the user's
 //! rights first and skip a request that would be denied, because denied requests cause alerts.
 
+use crate::{Client, ClientError};
 use keswick_access::authz::policy::Policy;
-use keswick_client::{Client, ClientError};
 use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use keswick_wire::identity::IdentityDescription;
 use keswick_wire::policy::PolicyResponse;

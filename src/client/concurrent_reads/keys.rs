@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use keswick_client::{Client, ClientError};
+use crate::{Client, ClientError};
 use keswick_keystore::StoreDescription;
 use keswick_wire::key::KeyDescription;
 use keswick_wire::routes;

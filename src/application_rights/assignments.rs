@@ -5,7 +5,7 @@ use keswick_wire::error::IDENTITY_NOT_FOUND;
 use keswick_wire::identity::IdentityDescription;
 use serde::Serialize;
 
-use crate::concurrent_reads::ConcurrentReads;
+use keswick_client::concurrent_reads::ConcurrentReads;
 
 /// An identity with its policy.
 #[derive(Serialize)]

@@ -11,9 +11,9 @@ use keswick_wire::policy::PolicyResponse;
 use keswick_wire::policy_request::WritePolicyRequest;
 use keswick_wire::routes;
 
-use crate::access::policies::{Policies, SEARCH_TIMEOUT, rules_of};
-use crate::access::preset::RUSTFS_PROBE_KEY;
-use crate::unchecked::Notice;
+use crate::policies::{Policies, SEARCH_TIMEOUT, rules_of};
+use crate::preset::RUSTFS_PROBE_KEY;
+use keswick_client::unchecked::Notice;
 
 /// The routes that use a key. A policy that only manages keys belongs to no application.
 const KEY_USES: [&str; 6] = [

@@ -16,7 +16,7 @@ use keswick_wire::routes;
 
 use super::secrets;
 
-/// The route with which a [sidecar](keswick_keystore::kes::KesStore) checks the nodes. The preset
+/// The route with which a sidecar checks the nodes. The preset
 /// `encrypt` may include it.
 pub const SIDECAR_RULE: &str = routes::STATUS;
 
@@ -313,7 +313,7 @@ pub fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
     }
 }
 
-/// Derives the name of an object store's [default key](crate::access::default_keys::DefaultKeys)
+/// Derives the name of an object store's [default key](crate::default_keys::DefaultKeys)
 /// from a key `pattern`, so that the name matches the pattern: `minio*` and `minio-*` both yield
 /// `minio-default`.
 pub fn default_key(pattern: &str) -> String {

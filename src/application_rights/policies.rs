@@ -9,9 +9,9 @@ use keswick_wire::policy::PolicyResponse;
 use keswick_wire::routes;
 use tokio::time::timeout;
 
-use crate::concurrent_reads::ConcurrentReads;
-use crate::rights::Rights;
-use crate::unchecked::Unchecked;
+use keswick_client::concurrent_reads::ConcurrentReads;
+use keswick_client::rights::Rights;
+use keswick_client::unchecked::Unchecked;
 
 /// Time after which a check continues with the policies that it has read so far.
 pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Finds [named admins](keswick_state_machine::AdminRecord), and the access that they have given to
+//! Finds named admins, and the access that they have given to
 //! others.
 //!
 //! The [configured admin](keswick_access::authz::policy_set::PolicySet) can add named admins to a

@@ -24,8 +24,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::policies::{Policies, SEARCH_TIMEOUT, rules_of};
 use super::preset::{Preset, creation_rule, default_key, object_store_keys, recorded_default_key};
-use crate::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
-use crate::unchecked::{Notice, Unchecked};
+use keswick_client::concurrent_reads::keys::{KEYSTORE_RATE, describe_each};
+use keswick_client::unchecked::{Notice, Unchecked};
 
 /// Whether a key is protected against removal.
 #[derive(Clone, Copy, PartialEq, Eq)]

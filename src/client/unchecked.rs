@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use keswick_client::ClientError;
+use crate::ClientError;
 
 /// A message for the user that must appear even if the command fails later.
 #[derive(Clone, PartialEq)]

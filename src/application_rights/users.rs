@@ -10,14 +10,13 @@
 use std::collections::BTreeSet;
 
 use keswick_access::authz::policy::Policy;
-use keswick_api::kes_routes;
 use keswick_base::name::is_valid_key_name;
 use keswick_base::secret_path::SecretPath;
 use keswick_base::text::quoting::quote;
 use keswick_client::{Client, ClientError};
-use keswick_config::DEFAULT_CLIENTS_KEY;
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use keswick_wire::audit_search::{ADMIN_POLICY, policy_of_admin};
+use keswick_wire::aws_kms::DEFAULT_CLIENTS_KEY;
 use keswick_wire::diagnosis::{NodeReport, Survey};
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::kv::SecretRight;
@@ -26,10 +25,10 @@ use keswick_wire::routes;
 use serde::Serialize;
 
 use super::assignments::{self, Assignment};
-use crate::access::policies::{Policies, rules_of};
-use crate::access::secrets;
-use crate::rights::Rights;
-use crate::unchecked::Unchecked;
+use crate::policies::{Policies, rules_of};
+use crate::secrets;
+use keswick_client::rights::Rights;
+use keswick_client::unchecked::Unchecked;
 
 /// Start of an alias of the AWS KMS API.
 pub const ALIAS_PREFIX: &str = "alias/";
@@ -110,7 +109,7 @@ impl Target {
     /// Returns the name and the path of each operation on this target.
     fn operations(&self) -> Vec<(&'static str, String)> {
         let (routes, name) = match self {
-            Self::Key(name) => (key_routes(), name),
+            Self::Key(name) => (routes::KEY_ROUTES.to_vec(), name),
             Self::Kv(path) => (SecretRight::ALL.map(SecretRight::path).to_vec(), path),
         };
 
@@ -127,21 +126,6 @@ impl Target {
             })
             .collect()
     }
-}
-
-/// Returns the routes that name one key, as policies see them, in alphabetical order.
-pub fn key_routes() -> Vec<&'static str> {
-    let mut paths = kes_routes()
-        .iter()
-        // Skip a route that policies see under the path of another route.
-        .filter(|route| route.path == route.policy_path)
-        .map(|route| route.path)
-        .filter(|path| path.starts_with(routes::KEY_PREFIX))
-        // These two routes list keys, instead of naming one.
-        .filter(|path| ![routes::KEY_LIST, routes::KEY_DELETED].contains(path))
-        .collect::<Vec<_>>();
-    paths.sort_unstable();
-    paths
 }
 
 impl Report {

@@ -14,8 +14,8 @@ mod pace;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use crate::{Client, ClientError};
 use futures_util::{StreamExt as _, stream};
-use keswick_client::{Client, ClientError};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -169,7 +169,7 @@ impl<'a> ConcurrentReads<'a> {
 
 #[cfg(test)]
 mod tests {
-    use keswick_client::{ClientConfig, Credentials, TrustedServerCertificates};
+    use crate::{ClientConfig, Credentials, TrustedServerCertificates};
     use keswick_crypto::api_key::ApiKey;
 
     use super::*;

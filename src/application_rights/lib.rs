@@ -1,4 +1,5 @@
-//! Who may use which keys and secrets, as far as a client can find out from the policies.
+//! The rights of applications: the [presets](preset) of policies, and who may use which keys and
+//! secrets, as far as a client can find out from the policies.
 
 pub mod admins;
 pub mod applications;
