@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
+use keswick_base::text::json_object as object;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::object;
 
 /// Default of the setting `aws_kms.clients_key`.
 pub const DEFAULT_CLIENTS_KEY: &str = "aws-kms-clients";

@@ -35,4 +35,3 @@ pub mod status;
 pub mod transit;
 
 mod lenient;
-mod object;

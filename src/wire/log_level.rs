@@ -1,10 +1,10 @@
 //! Request and response bodies of `/v1/log/level`, a route that MinIO KES doesn't have.
 
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
 
 use crate::go_json;
-use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 use crate::status::reader;
 

@@ -2,11 +2,11 @@
 //! encoders for the client. The parsers are as lenient as those of [`crate::request`], because
 //! clients from before 2023-10 capitalize field names.
 
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::Serialize;
 use serde::de::MapAccess;
 
 use crate::go_json::to_go_json;
-use crate::object::{self, Members, is_field};
 use crate::policy::Patterns;
 use crate::request::InvalidBody;
 

@@ -4,9 +4,9 @@
 //! empty body is an error, because a known client bug sends one instead of the intended context.
 
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
 
-use crate::object::{self, Members, is_field};
 use crate::response;
 
 /// The body is not the JSON that the route expects.

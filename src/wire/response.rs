@@ -5,9 +5,8 @@
 
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
-
-use crate::object::{self, Members, is_field};
 
 /// Encodes the response body of `/v1/key/generate/`.
 pub fn data_key(plaintext: &[u8], ciphertext: &[u8]) -> Vec<u8> {

@@ -1,9 +1,9 @@
 //! Request and response bodies of the KES routes for signing keys.
 
 use keswick_base::text::base64;
+use keswick_base::text::json_object as object;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::object;
 use crate::status::reader;
 
 /// Request body of `/v1/key/create-signing/`.

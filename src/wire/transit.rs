@@ -20,6 +20,7 @@ use std::fmt::{Display, Write as _};
 use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::base64;
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use keswick_base::text::redaction::LOGIN_TOKEN_PREFIX;
 use serde::Deserialize;
 use serde::de::MapAccess;
@@ -36,7 +37,6 @@ pub use self::signing::{
     SigningRequest, VerifiedFields, parse_signature, parse_signing_request, parse_verified_fields,
     signature_response, signature_text,
 };
-use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
 /// Prefix of a Vault ciphertext. The key version follows.

@@ -3,6 +3,7 @@
 pub mod base64;
 pub mod decoding;
 pub mod duration;
+pub mod json_object;
 pub mod lists;
 pub mod misplaced_secret;
 pub mod printable;

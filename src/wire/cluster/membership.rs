@@ -1,10 +1,10 @@
 //! Request bodies that add, promote and remove the members of a cluster.
 
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::Serialize;
 use serde::de::MapAccess;
 
 use crate::go_json;
-use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
 /// Request body of `/v1/cluster/join`.

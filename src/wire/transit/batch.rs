@@ -5,11 +5,11 @@ use std::fmt::{Display, Write as _};
 
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::base64;
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
 use serde_json::Value;
 
 use super::{PLAINTEXT_FAULT, PREFIX, TransitRequest, encode_envelope, encoded_length};
-use crate::object::{self, Members, is_field};
 
 /// Buffer space for the field names and the key version of one result.
 const RESULT_BYTES: usize = 96;

@@ -6,10 +6,10 @@
 use std::fmt::{Display, Write as _};
 
 use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
 
 use super::{BatchItem, TransitRequest, VersionedFaults, encode_envelope};
-use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
 /// Error messages for a malformed HMAC.

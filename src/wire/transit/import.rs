@@ -10,11 +10,11 @@
 use std::fmt;
 
 use keswick_base::secret::SecretString;
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
 
 use super::weak;
-use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
 /// Returns the transit mounts in a response of `sys/mounts`, without their final slashes.

@@ -10,6 +10,7 @@ use std::fmt::{Display, Write as _};
 
 use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_base::text::base64;
+use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -18,7 +19,6 @@ use super::digest::read_short_text;
 use super::{
     BatchItem, PREFIX, TransitRequest, VersionedFaults, encode_envelope, parse_versioned, weak,
 };
-use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 use crate::signing::SignatureRequest;
 

@@ -12,51 +12,51 @@ use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 
-use keswick_base::secret::SecretBytes;
-use keswick_base::text::base64;
+use crate::secret::SecretBytes;
+use crate::text::base64;
 use serde::Deserializer as _;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use zeroize::{Zeroize, Zeroizing};
 
 /// A type that [`parse`] can read from the members (fields) of a JSON object.
-pub(crate) trait Members<'de>: Default {
+pub trait Members<'de>: Default {
     /// Reads the value of the field `name` from `map`. Returns `false` without reading if the field
     /// is unknown.
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error>;
 }
 
 /// Parses the object at the start of `text`.
-pub(crate) fn parse<'de, T: Members<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
+pub fn parse<'de, T: Members<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
     serde_json::Deserializer::from_slice(text).deserialize_any(ObjectVisitor(PhantomData))
 }
 
 /// Returns whether the field `name` matches `expected`, ignoring ASCII case.
-pub(crate) fn is_field(name: &[u8], expected: &str) -> bool {
+pub fn is_field(name: &[u8], expected: &str) -> bool {
     name.eq_ignore_ascii_case(expected.as_bytes())
 }
 
 /// Reads the next value of `map` as bytes.
-pub(crate) fn bytes<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Vec<u8>, A::Error> {
+pub fn bytes<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Vec<u8>, A::Error> {
     map.next_value_seed(Bytes)
 }
 
 /// Reads the next value of `map` as secret bytes.
-pub(crate) fn secret<'de, A: MapAccess<'de>>(map: &mut A) -> Result<SecretBytes, A::Error> {
+pub fn secret<'de, A: MapAccess<'de>>(map: &mut A) -> Result<SecretBytes, A::Error> {
     map.next_value_seed(Bytes).map(SecretBytes::new)
 }
 
 /// Reads the next value of `map` as a string. Replaces invalid UTF-8, as Go does.
-pub(crate) fn text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<String, A::Error> {
+pub fn text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<String, A::Error> {
     Ok(String::from_utf8_lossy(&raw_text(map)?).into_owned())
 }
 
 /// Reads the next value of `map` as a string, without validating UTF-8.
-pub(crate) fn raw_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Cow<'de, [u8]>, A::Error> {
+pub fn raw_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Cow<'de, [u8]>, A::Error> {
     nullable_text(map).map(Option::unwrap_or_default)
 }
 
 /// Reads a string like [`raw_text`], but returns `None` for `null`.
-pub(crate) fn nullable_text<'de, A: MapAccess<'de>>(
+pub fn nullable_text<'de, A: MapAccess<'de>>(
     map: &mut A,
 ) -> Result<Option<Cow<'de, [u8]>>, A::Error> {
     map.next_value_seed(NullableText)
@@ -64,7 +64,7 @@ pub(crate) fn nullable_text<'de, A: MapAccess<'de>>(
 
 /// Reads the next value of `map` as an array of objects, or `None` for `null`. Skips the objects
 /// after the first `limit`.
-pub(crate) fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
+pub fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
     map: &mut A,
     limit: usize,
 ) -> Result<Option<Vec<T>>, A::Error> {
@@ -75,7 +75,7 @@ pub(crate) fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
 }
 
 /// Deserializes bytes, for use with `deserialize_with`.
-pub(crate) fn base64<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Vec<u8>, D::Error> {
+pub fn base64<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Vec<u8>, D::Error> {
     Bytes.deserialize(value)
 }
 
