@@ -1,15 +1,13 @@
-//! Reads the string members of a JSON object as leniently as MinIO KES does.
+//! Reads the string members of a JSON object [as leniently](json_object) as MinIO KES does.
 //!
-//! Names are case-insensitive, unknown members are skipped, and the last duplicate wins. A `null`
-//! member counts as absent, and a `null` document as an empty object. Parser errors must not leave
-//! this module, because they may quote the document, which may contain a key.
+//! Parser errors must not leave this module, because they may quote the document, which may contain
+//! a key.
 
 use std::borrow::Cow;
-use std::fmt;
 
-use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor,
-};
+use keswick_base::text::json_object::{self, Members, is_field};
+use serde::Deserialize;
+use serde::de::{IgnoredAny, MapAccess};
 use zeroize::Zeroize;
 
 /// The document is not a JSON object, or a requested member is not a string.
@@ -22,12 +20,12 @@ pub(crate) fn string_members<'de, const N: usize>(
     json: &'de [u8],
     names: [&str; N],
 ) -> Result<[Option<Text<'de>>; N], NotStringMembers> {
-    let mut deserializer = serde_json::Deserializer::from_slice(json);
-    let members = Members(names)
-        .deserialize(&mut deserializer)
-        .map_err(|_| NotStringMembers)?;
-    deserializer.end().map_err(|_| NotStringMembers)?;
-    Ok(members)
+    let values = [const { None }; N];
+    match json_object::parse_into(json, Strings { names, values }) {
+        // The parser ignores what follows the object.
+        Ok(strings) if is_json(json) => Ok(strings.values),
+        _ => Err(NotStringMembers),
+    }
 }
 
 /// Returns whether `text` is exactly one JSON value.
@@ -36,7 +34,8 @@ pub(crate) fn is_json(text: &[u8]) -> bool {
 }
 
 /// A string from the JSON document. Wiped on drop if it had to be copied.
-pub(crate) struct Text<'de>(Cow<'de, str>);
+#[derive(Deserialize)]
+pub(crate) struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl Text<'_> {
     pub(crate) fn as_str(&self) -> &str {
@@ -56,64 +55,21 @@ impl Drop for Text<'_> {
     }
 }
 
-impl<'de> Deserialize<'de> for Text<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(TextVisitor)
-    }
+/// The members with the given names, and their values.
+struct Strings<'de, 'n, const N: usize> {
+    names: [&'n str; N],
+    values: [Option<Text<'de>>; N],
 }
 
-struct TextVisitor;
-
-impl<'de> Visitor<'de> for TextVisitor {
-    type Value = Text<'de>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a string")
-    }
-
-    fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<Self::Value, E> {
-        Ok(Text(Cow::Borrowed(text)))
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-        Ok(Text(Cow::Owned(text.to_owned())))
-    }
-}
-
-/// Deserializer seed that extracts the members with the given names.
-struct Members<'n, const N: usize>([&'n str; N]);
-
-impl<'de, const N: usize> DeserializeSeed<'de> for Members<'_, N> {
-    type Value = [Option<Text<'de>>; N];
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
-    type Value = [Option<Text<'de>>; N];
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-        Ok([const { None }; N])
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
-        let mut members = [const { None }; N];
-        while let Some(name) = object.next_key::<Text<'de>>()? {
-            let position = self
-                .0
-                .iter()
-                .position(|expected| expected.eq_ignore_ascii_case(name.as_str()));
-            match position {
-                Some(index) => members[index] = object.next_value()?,
-                None => drop(object.next_value::<IgnoredAny>()?),
-            }
+impl<'de, const N: usize> Members<'de> for Strings<'de, '_, N> {
+    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+        let position = self
+            .names
+            .iter()
+            .position(|expected| is_field(name, expected));
+        if let Some(index) = position {
+            self.values[index] = map.next_value()?;
         }
-        Ok(members)
+        Ok(position.is_some())
     }
 }

@@ -19,15 +19,23 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visito
 use zeroize::{Zeroize, Zeroizing};
 
 /// A type that [`parse`] can read from the members (fields) of a JSON object.
-pub trait Members<'de>: Default {
+pub trait Members<'de> {
     /// Reads the value of the field `name` from `map`. Returns `false` without reading if the field
     /// is unknown.
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error>;
 }
 
 /// Parses the object at the start of `text`.
-pub fn parse<'de, T: Members<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
-    serde_json::Deserializer::from_slice(text).deserialize_any(ObjectVisitor(PhantomData))
+pub fn parse<'de, T: Members<'de> + Default>(text: &'de [u8]) -> Result<T, serde_json::Error> {
+    parse_into(text, T::default())
+}
+
+/// Parses the object at the start of `text`, and passes its fields to `object`.
+pub fn parse_into<'de, T: Members<'de>>(
+    text: &'de [u8],
+    object: T,
+) -> Result<T, serde_json::Error> {
+    serde_json::Deserializer::from_slice(text).deserialize_any(ObjectVisitor(object))
 }
 
 /// Returns whether the field `name` matches `expected`, ignoring ASCII case.
@@ -64,7 +72,7 @@ pub fn nullable_text<'de, A: MapAccess<'de>>(
 
 /// Reads the next value of `map` as an array of objects, or `None` for `null`. Skips the objects
 /// after the first `limit`.
-pub fn objects<'de, T: Members<'de>, A: MapAccess<'de>>(
+pub fn objects<'de, T: Members<'de> + Default, A: MapAccess<'de>>(
     map: &mut A,
     limit: usize,
 ) -> Result<Option<Vec<T>>, A::Error> {
@@ -79,8 +87,9 @@ pub fn base64<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Vec<u8>, D::
     Bytes.deserialize(value)
 }
 
-/// Deserializes an object by passing each field to [`Members::read`], and `null` as the default.
-struct ObjectVisitor<T>(PhantomData<T>);
+/// Deserializes an object by passing each field to [`Members::read`], which `null` leaves
+/// unchanged.
+struct ObjectVisitor<T>(T);
 
 impl<'de, T: Members<'de>> Visitor<'de> for ObjectVisitor<T> {
     type Value = T;
@@ -90,11 +99,11 @@ impl<'de, T: Members<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<T, E> {
-        Ok(T::default())
+        Ok(self.0)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {
-        let mut object = T::default();
+        let mut object = self.0;
         while let Some(name) = map.next_key_seed(RawText)? {
             if !object.read(&name, &mut map)? {
                 map.next_value::<IgnoredAny>()?;
@@ -118,7 +127,7 @@ struct Objects<T> {
     item_type: PhantomData<T>,
 }
 
-impl<'de, T: Members<'de>> DeserializeSeed<'de> for Objects<T> {
+impl<'de, T: Members<'de> + Default> DeserializeSeed<'de> for Objects<T> {
     type Value = Option<Vec<T>>;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, array: D) -> Result<Self::Value, D::Error> {
@@ -126,7 +135,7 @@ impl<'de, T: Members<'de>> DeserializeSeed<'de> for Objects<T> {
     }
 }
 
-impl<'de, T: Members<'de>> Visitor<'de> for Objects<T> {
+impl<'de, T: Members<'de> + Default> Visitor<'de> for Objects<T> {
     type Value = Option<Vec<T>>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -139,7 +148,7 @@ impl<'de, T: Members<'de>> Visitor<'de> for Objects<T> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
         let mut objects = Vec::new();
-        while let Some(object) = array.next_element_seed(ObjectVisitor(PhantomData))? {
+        while let Some(object) = array.next_element_seed(ObjectVisitor(T::default()))? {
             if objects.len() < self.limit {
                 objects.push(object);
             }
