@@ -19,7 +19,7 @@ pub(crate) fn of_files(root: &Path) -> io::Result<String> {
     files.sort();
     let mut digest = Sha256::new();
     for file in files {
-        let relative = file.strip_prefix(root).unwrap_or(&file);
+        let relative = file.trim_prefix(root);
         digest.update(relative.as_os_str().as_encoded_bytes());
         digest.update(Sha256::digest(std::fs::read(&file)?));
     }

@@ -93,7 +93,7 @@ pub struct User {
 
 /// Parses the value of `--key`.
 pub fn parse_key(text: &str) -> Result<Target, &'static str> {
-    is_valid_key_name(text.strip_prefix(ALIAS_PREFIX).unwrap_or(text))
+    is_valid_key_name(text.trim_prefix(ALIAS_PREFIX))
         .then(|| Target::Key(text.to_owned()))
         .ok_or("must be the name of one key, or alias/NAME with no further '/'")
 }

@@ -89,7 +89,7 @@ impl SnapshotName {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (unmarked, state) = split_state_suffix(name);
         let stem = unmarked.strip_suffix(".snapshot")?;
-        let (cluster, time) = parse_stem(stem.strip_suffix(".early").unwrap_or(stem))?;
+        let (cluster, time) = parse_stem(stem.trim_suffix(".early"))?;
 
         Some(Self {
             time,

@@ -217,7 +217,7 @@ impl<'a> ListPattern<'a> {
     /// Builds a continuation token that resumes this listing at the name `next`, which must start
     /// with the prefix.
     pub fn token(&self, next: &str) -> String {
-        let rest = next.strip_prefix(self.prefix).unwrap_or(next);
+        let rest = next.trim_prefix(self.prefix);
         format!("{}{TOKEN_SEPARATOR}{rest}", self.prefix)
     }
 

@@ -1,6 +1,5 @@
 //! Waits for servers, and tells the user why.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use keswick_base::text::printable::escape_for_display;
@@ -35,7 +34,7 @@ pub(crate) async fn wait_until<T>(
 }
 
 /// Prints `progress_text` every [`REPORT_INTERVAL`] if it has changed. Never completes.
-async fn report_changes(activity: &str, progress_text: &dyn Fn() -> String) -> Infallible {
+async fn report_changes(activity: &str, progress_text: &dyn Fn() -> String) -> ! {
     let mut last_reported = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;

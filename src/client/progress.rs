@@ -1,7 +1,6 @@
 //! Lets a library tell its program that a long activity is still in progress.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::{Pin, pin};
 
@@ -12,7 +11,7 @@ use futures_util::future::{Either, select};
 pub type DisplayActivity = for<'a> fn(
     activity: &'a str,
     details: &'a dyn Fn() -> String,
-) -> Pin<Box<dyn Future<Output = Infallible> + 'a>>;
+) -> Pin<Box<dyn Future<Output = !> + 'a>>;
 
 /// Displays long activities. The default displays nothing.
 #[derive(Clone, Copy)]

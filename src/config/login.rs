@@ -348,7 +348,7 @@ fn read_patterns(
     let mut patterns = Patterns::default();
     for item in items {
         let text = reader.text(item);
-        if text.is_empty() || text.strip_suffix('*').unwrap_or(&text).contains('*') {
+        if text.is_empty() || text.trim_suffix('*').contains('*') {
             return Err(format!(
                 "a value of '{key}' is empty, or has a '*' before its end"
             ));

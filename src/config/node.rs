@@ -125,7 +125,7 @@ impl Tag {
 }
 
 fn is_integer(text: &str) -> bool {
-    let text = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let text = text.trim_prefix(['-', '+']);
     let (digits, radix) = match text.get(..2) {
         Some("0x") => (&text[2..], 16),
         Some("0o") => (&text[2..], 8),
@@ -138,7 +138,7 @@ fn is_integer(text: &str) -> bool {
 }
 
 fn is_float(text: &str) -> bool {
-    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['-', '+']);
     matches!(unsigned, ".inf" | ".Inf" | ".INF")
         || matches!(text, ".nan" | ".NaN" | ".NAN")
         || (unsigned.starts_with(|c: char| c == '.' || c.is_ascii_digit())
@@ -235,7 +235,7 @@ pub(crate) struct Document {
 /// [`ConfigError::Empty`] if there is no document. [`ConfigError::Syntax`] if the document is
 /// invalid YAML, is nested too deeply, or has a recursive alias.
 pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     let mut fixed_text: Option<Zeroizing<String>> = None;
     let mut bytes_left = PARSED_BYTES_MAX;
 

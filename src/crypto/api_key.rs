@@ -55,7 +55,7 @@ impl ApiKey {
     ///
     /// [`ApiKeyError`] if `text` is not a valid API key.
     pub fn parse(text: &str) -> Result<Self, ApiKeyError> {
-        let encoded = text.strip_prefix(API_KEY_PREFIX).unwrap_or(text);
+        let encoded = text.trim_prefix(API_KEY_PREFIX);
         let decoded = Zeroizing::new(base64::decode(encoded.as_bytes())?);
         let (kind, seed) = decoded.split_first().ok_or(ApiKeyError::InvalidLength)?;
         let seed = Key256::from_slice(seed).ok_or(ApiKeyError::InvalidLength)?;

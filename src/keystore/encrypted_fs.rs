@@ -255,8 +255,8 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
 fn conversion_hint(file: &[u8]) -> &'static str {
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let text = file.trim_ascii_end();
-    let line = file.strip_suffix(b"\n").unwrap_or(file);
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    let line = file.trim_suffix(b"\n");
+    let line = line.trim_suffix(b"\r");
 
     // A key of 32 bytes has 64 characters in hex, and 44 in base64.
     if line.len() == 32 {

@@ -57,7 +57,7 @@ impl Pattern {
     pub fn looks_like_glob(&self) -> bool {
         // Whitespace after the `*` is a different mistake, not a glob.
         let trimmed = self.0.trim_end();
-        let inner = trimmed.strip_suffix('*').unwrap_or(trimmed);
+        let inner = trimmed.trim_suffix('*');
         inner.contains(['*', '?', '['])
     }
 

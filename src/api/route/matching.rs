@@ -80,7 +80,7 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
 /// segment separately.
 fn fixed_part_matches(raw: &str, route: &str) -> bool {
     let mut segments = raw.split('/');
-    let fixed = route.strip_suffix('/').unwrap_or(route);
+    let fixed = route.trim_suffix('/');
     fixed.split('/').all(|expected| {
         segments
             .next()

@@ -50,7 +50,7 @@ fn reword_not_found(text: &str) -> Cow<'static, str> {
 
 /// Returns the 404 response for an unknown path.
 pub(super) fn no_route(path: &str) -> Reply {
-    let path = path.strip_prefix("/v1/").unwrap_or(path);
+    let path = path.trim_prefix("/v1/");
     let text = reword_not_found(&format!("no handler for route \"{path}\""));
     Reply {
         status: 404,

@@ -18,7 +18,7 @@ use keswick_wire::routes;
 /// Parses `--key`: the name of a key or the path of a secret, which may end with `*`.
 pub(super) fn parse_key(text: &str) -> Result<String, &'static str> {
     let text = text.trim_start_matches('/');
-    let is_name = has_only_path_characters(text.strip_suffix('*').unwrap_or(text));
+    let is_name = has_only_path_characters(text.trim_suffix('*'));
     (is_name && !text.is_empty())
         .then(|| text.to_owned())
         .ok_or("give the name of one key, or its beginning and a '*'")

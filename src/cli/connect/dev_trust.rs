@@ -101,7 +101,7 @@ fn check_private_directory(directory: &Path) -> io::Result<()> {
 
 /// Returns the port of `endpoint`, or `None` if its host is not a loopback address or `localhost`.
 fn loopback_port(endpoint: &str) -> Option<u16> {
-    let authority = endpoint.strip_prefix("https://").unwrap_or(endpoint);
+    let authority = endpoint.trim_prefix("https://");
     let authority = authority.split('/').next()?;
     // The last colon starts a port unless it is part of an IPv6 address without brackets. Without a
     // port, that of HTTPS applies.

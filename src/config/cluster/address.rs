@@ -16,7 +16,7 @@ pub(super) fn is_listen_address(text: &str) -> bool {
 /// Returns `text` without a trailing slash if it has the form `https://HOST[:PORT]`, otherwise
 /// `None`.
 pub(super) fn https_origin(text: &str) -> Option<&str> {
-    let text = text.strip_suffix('/').unwrap_or(text);
+    let text = text.trim_suffix('/');
     let origin = text.strip_prefix("https://")?;
     (is_host(origin) || is_host_port(origin)).then_some(text)
 }

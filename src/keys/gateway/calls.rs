@@ -1,5 +1,6 @@
 //! Wraps each keystore call with a timeout, metrics and a tracing span.
 
+use std::mem::DropGuard;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,6 @@ use keswick_keystore::{Extension, Freshness, Page, StoreError};
 use keswick_state_machine::AliasTarget;
 use keswick_telemetry::request::with_current_request;
 use keswick_telemetry::traces::child_span;
-use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
@@ -29,15 +29,6 @@ use crate::limits::REMOTE_LISTING_TIMEOUT;
 
 /// Timeout for a keystore status request.
 const STORE_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Cancels a task when its caller is cancelled.
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
 
 impl KeystoreHandle {
     /// Executes a key change in the caller's task.
@@ -268,7 +259,8 @@ impl KeystoreHandle {
 
         // Abort a listing when its caller is cancelled. Otherwise a client could pile up running
         // listings by cancelling them.
-        let _abort = (operation == StoreCall::List).then(|| AbortOnDrop(handle.abort_handle()));
+        let _abort = (operation == StoreCall::List)
+            .then(|| DropGuard::new(handle.abort_handle(), |task| task.abort()));
         handle
             .await
             .unwrap_or_else(|cancelled| Err(failed(cancelled)))

@@ -75,7 +75,7 @@ impl RootKeySource {
         let lines = result.map_err(|error| match error {
             NodeError::Config(ConfigError::Cluster { problem, .. }) => {
                 let prefix = format!("{}: ", path.display());
-                problem.strip_prefix(&prefix).unwrap_or(&problem).to_owned()
+                problem.trim_prefix(&prefix).to_owned()
             }
             error => error.to_string(),
         });

@@ -8,6 +8,7 @@
 //!
 //! A node also rewrites its database when that makes it much smaller.
 
+use std::mem::DropGuard;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -340,7 +341,10 @@ async fn rewrite_in_turn(
 ) -> Result<bool, CleanupError> {
     // Announce the rewrite before querying the other nodes. If two nodes start at the same time, at
     // least one then sees the other.
-    let _guard = RewriteGuard::begin(&old_records.renews_database);
+    old_records.renews_database.store(true, Ordering::SeqCst);
+    let _guard = DropGuard::new(&old_records.renews_database, |flag| {
+        flag.store(false, Ordering::SeqCst);
+    });
     let others = query_peers(old_records).await;
     if !can_pause_safely(&others) || others.iter().any(|other| other.renews_database) {
         return Ok(false);
@@ -379,22 +383,6 @@ async fn run_blocking(old_records: &OldRecords, work: impl FnOnce() + Send + 'st
     });
     // Ignore the error: the runtime is shutting down.
     let _ = job.await;
-}
-
-/// While this guard exists, the node reports to its peers that it is rewriting its database.
-struct RewriteGuard<'a>(&'a AtomicBool);
-
-impl<'a> RewriteGuard<'a> {
-    fn begin(renews_database: &'a AtomicBool) -> Self {
-        renews_database.store(true, Ordering::SeqCst);
-        Self(renews_database)
-    }
-}
-
-impl Drop for RewriteGuard<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::SeqCst);
-    }
 }
 
 /// Status of another member, used to decide which node may rewrite its database next.
@@ -531,7 +519,7 @@ async fn compact_log(
         result.map_err(|_| CleanupError::Stopping)?;
 
         // Don't wait for just any update of the metrics, because the trigger itself causes one.
-        let progress = metrics.wait_for(|now| (now.snapshot, now.purged) != (snapshot, purged));
+        let progress = metrics.wait_until(|now| (now.snapshot, now.purged) != (snapshot, purged));
         if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, progress).await {
             return Err(CleanupError::Stopping);
         }
@@ -592,14 +580,5 @@ mod tests {
         for (others, expected) in cases {
             assert_eq!(can_pause_safely(others), expected, "{others:?}");
         }
-    }
-
-    #[test]
-    fn the_rewrite_flag_is_set_while_the_guard_exists() {
-        let renews_database = AtomicBool::new(false);
-        let guard = RewriteGuard::begin(&renews_database);
-        assert!(renews_database.load(Ordering::SeqCst));
-        drop(guard);
-        assert!(!renews_database.load(Ordering::SeqCst));
     }
 }

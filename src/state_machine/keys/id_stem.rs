@@ -42,7 +42,7 @@ pub(crate) fn split_id(id: &str) -> Option<(&str, &str)> {
 
 /// Returns whether a record ID, or a name without a suffix, belongs to a KV secret.
 pub(crate) fn is_id_of_secret(id: &str) -> bool {
-    StoredName::decode(id.strip_prefix(TILDE).unwrap_or(id)).is_secret()
+    StoredName::decode(id.trim_prefix(TILDE)).is_secret()
 }
 
 /// Returns the `MOUNT/PATH` in a record ID, or `None` if the record belongs to no KV secret.

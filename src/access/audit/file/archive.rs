@@ -219,7 +219,7 @@ fn rotated_entries(path: &Path) -> io::Result<Vec<RotatedEntry>> {
 fn parse_rotated_entry(entry: DirEntry, prefix: &OsStr) -> Option<RotatedEntry> {
     let name = entry.file_name();
     let suffix = name.to_str()?.strip_prefix(prefix.to_str()?)?;
-    let digits = suffix.strip_suffix(".zst").unwrap_or(suffix);
+    let digits = suffix.trim_suffix(".zst");
     if digits.len() < NUMBER_DIGITS_MIN || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }

@@ -43,10 +43,7 @@ pub fn operation_of(path: &str) -> &str {
 
     match path.strip_prefix(routes::KEY_PREFIX) {
         Some(rest) => rest.split('/').next().unwrap_or(rest),
-        None => path
-            .strip_prefix("/v1/")
-            .unwrap_or(path)
-            .trim_end_matches('/'),
+        None => path.trim_prefix("/v1/").trim_end_matches('/'),
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn read_head(options: &Options) -> Option<Vec<u8>> {
 /// if there is no such suffix.
 fn base_log_path(path: &Path) -> Option<PathBuf> {
     let name = path.to_str()?;
-    let name = name.strip_suffix(".zst").unwrap_or(name);
+    let name = name.trim_suffix(".zst");
     let (log, number) = name.rsplit_once('.')?;
     let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| PathBuf::from(log))
