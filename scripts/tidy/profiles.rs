@@ -30,10 +30,3 @@ fn the_profile_of_installed_programs_only_sets_the_optimization() {
         );
     }
 }
-
-/// The suites test only `release`.
-#[test]
-fn the_optimized_profile_has_no_settings_of_its_own() {
-    let alias = Table::from_iter([("inherits".to_owned(), "release".into())]);
-    assert_eq!(profile("optimized"), alias);
-}

@@ -1,5 +1,4 @@
-//! gRPC calls that check whether two nodes use the same external keystore. The result is "unknown"
-//! for older releases, which don't implement the call.
+//! gRPC calls that check whether two nodes use the same external keystore.
 
 use std::time::Duration;
 
