@@ -4,6 +4,7 @@
 #![expect(clippy::expect_used, reason = "all of this is test code")]
 
 mod code_blocks;
+mod crates;
 mod isolation;
 mod links;
 mod manual_size;
