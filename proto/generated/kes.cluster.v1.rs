@@ -1110,10 +1110,10 @@ pub struct ReadSnapshotFileResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ProbeKeystoreRequest {
-    /// Name of a marker file that the caller has just created next to the keys. Empty if the keystore can't hold such a
+    /// Name of a probe file that the caller has just created next to the keys. Empty if the keystore can't hold such a
     /// file.
     #[prost(string, tag = "1")]
-    pub mark: ::prost::alloc::string::String,
+    pub probe_file: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub nonce: ::prost::bytes::Bytes,
     /// Proofs for some of the keys in the caller's keystore.
@@ -1185,7 +1185,7 @@ pub struct RequestRootKeyRequest {
     pub node_key: ::prost::bytes::Bytes,
     /// Value derived from the root key, the caller's node ID and `node_key`. Proves that the caller once had the root key.
     #[prost(bytes = "bytes", tag = "3")]
-    pub mark: ::prost::bytes::Bytes,
+    pub possession_proof: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]

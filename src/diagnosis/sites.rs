@@ -44,17 +44,21 @@ pub(crate) fn findings(observations: &Observations<'_>) -> Vec<Finding> {
 
 /// Reports each site that lacks changes of another site.
 fn lagging_sites(observations: &Observations<'_>) -> Vec<Finding> {
-    let mut lags = observations
+    // Several members may report a site. Keep the longest lag.
+    let mut longest_lags = BTreeMap::new();
+    for (site, lag) in observations
         .members()
         .flat_map(|(_, facts)| &facts.site_lags)
-        .collect::<Vec<_>>();
-    // A later item replaces an earlier one in the map, so each site keeps its longest lag.
-    lags.sort_by_key(|(_, lag)| lag.seconds);
-    let lagging = BTreeMap::from_iter(lags)
-        .into_iter()
-        .filter(|(_, lag)| lag.seconds > 0);
+    {
+        let longest = longest_lags.entry(site).or_insert(lag);
+        if lag.seconds > longest.seconds {
+            *longest = lag;
+        }
+    }
 
-    lagging
+    longest_lags
+        .into_iter()
+        .filter(|(_, lag)| lag.seconds > 0)
         .map(|(site, lag)| {
             let severity = if lag.seconds > SITE_LAG_SECONDS_MAX {
                 Warning
@@ -71,15 +75,16 @@ fn lagging_sites(observations: &Observations<'_>) -> Vec<Finding> {
 
 /// Reports a takeover that the operator has yet to end.
 fn takeover(observations: &Observations<'_>) -> Option<Finding> {
-    let mut excluded = observations
+    // Members list the excluded nodes only until the takeover is ended.
+    let excluded = observations
         .members()
-        .map(|(_, facts)| &facts.takeover_excluded);
+        .map(|(_, facts)| &facts.takeover_excluded)
+        .find(|names| !names.is_empty())?;
+
     let message = format!(
         "keys cannot be created or rotated, and unknown keys get 503, because the remaining nodes \
          have continued without {}",
-        // Members list the excluded nodes only until the takeover is ended. If no member has such a
-        // list, there is nothing to report.
-        excluded.find(|names| !names.is_empty())?.join(", ")
+        excluded.join(", ")
     );
     let action = "merge the keys of these nodes, and end the takeover; see 'The first site \
                   returns' in deploy/two-sites.md";
@@ -113,10 +118,18 @@ fn voters_at_two_sites(observations: &Observations<'_>) -> Option<Finding> {
         .members()
         .filter_map(|(_, facts)| facts.leader.as_ref())
         .collect::<BTreeSet<_>>();
+    if leaders.len() != 1 {
+        return None;
+    }
 
     let message = risk_of_voter_sites(voters.map(|(_, facts)| facts.site.as_str()))?;
     let action = "run 'kes cluster site switch SITE' with the site that should have all voters";
-    (leaders.len() == 1).then(|| Finding::new(Warning, "voters_at_two_sites", message, action))
+    Some(Finding::new(
+        Warning,
+        "voters_at_two_sites",
+        message,
+        action,
+    ))
 }
 
 /// Reports the former data of rejoined nodes that the cluster may still need. Each node compares

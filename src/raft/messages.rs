@@ -196,8 +196,8 @@ pub struct RootKeyRequest {
     pub root_key: RootKeyId,
     /// Public key with which to encrypt the response.
     pub public: Vec<u8>,
-    /// Proof that the member previously held the root key.
-    pub mark: Vec<u8>,
+    /// Proof that the member previously held the root key. It is bound to `public`.
+    pub possession_proof: Vec<u8>,
 }
 
 /// A challenge that a node can only pass if it uses the same external keystore as the sender.
@@ -205,7 +205,7 @@ pub struct RootKeyRequest {
 pub struct SharedKeystoreChallenge {
     /// Name of a probe file that the sender has just written to the keystore. Empty if the keystore
     /// doesn't support probe files.
-    pub mark: String,
+    pub probe_file: String,
     /// Random value that makes each probe unique.
     pub nonce: Vec<u8>,
     /// A sample of key names from the keystore, each with proof that the sender knows the key

@@ -57,7 +57,7 @@ pub(crate) struct NodeKeyFile {
 struct RootKeyEntry {
     id: RootKeyId,
     /// Proof that ties the node's key to this root key.
-    mark: Vec<u8>,
+    possession_proof: Vec<u8>,
     /// Secret that encrypts key shares between nodes. `None` in files written by older builds.
     transport_key: Option<ShareTransportKey>,
 }
@@ -89,9 +89,9 @@ pub(crate) fn write_file(
     text.push('\n');
 
     for root_key in keyring.keys() {
-        let mark = possession_proof(root_key, node, key.public());
-        let mark = URL_SAFE_NO_PAD.encode(mark.as_slice());
-        text.push_str(&format!("{} {mark} ", root_key.id()));
+        let proof = possession_proof(root_key, node, key.public());
+        let proof = URL_SAFE_NO_PAD.encode(proof.as_slice());
+        text.push_str(&format!("{} {proof} ", root_key.id()));
         URL_SAFE_NO_PAD.encode_string(
             ShareTransportKey::from_root_key(root_key).expose(),
             &mut text,
@@ -122,13 +122,13 @@ pub(crate) fn read(data: &Path) -> Option<NodeKeyFile> {
     let root_keys = lines.filter_map(|line| {
         let mut words = line.split(' ');
         let id = u64::from_str_radix(words.next()?, 16).ok()?;
-        let mark = URL_SAFE_NO_PAD.decode(words.next()?).ok()?;
+        let proof = URL_SAFE_NO_PAD.decode(words.next()?).ok()?;
         let transport_key = words
             .next()
             .and_then(|word| URL_SAFE_NO_PAD.decode(word).ok());
         Some(RootKeyEntry {
             id: RootKeyId(id.to_be_bytes()),
-            mark,
+            possession_proof: proof,
             transport_key: transport_key
                 .and_then(|bytes| ShareTransportKey::from_slice(&Zeroizing::new(bytes))),
         })
@@ -213,7 +213,7 @@ async fn poll_members_for_root_keys(
             let request = RootKeyRequest {
                 root_key: id,
                 public: key_file.key.public().to_vec(),
-                mark: entry.mark.clone(),
+                possession_proof: entry.possession_proof.clone(),
             };
             let received_keys = peers
                 .fetch_root_key(&request)
@@ -277,7 +277,7 @@ pub(crate) fn handle_root_key_request(
 ) -> Option<Vec<u8>> {
     let key = keyring.get(request.root_key)?;
     // Treat a malformed public key like a failed proof.
-    encrypt_for(key, node, &request.public, &request.mark).ok()?
+    encrypt_for(key, node, &request.public, &request.possession_proof).ok()?
 }
 
 #[cfg(test)]
@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_keeps_its_key_and_the_marks_of_its_root_keys() {
+    fn a_node_keeps_its_key_and_the_proofs_of_its_root_keys() {
         let data = tempfile::tempdir().expect("a directory");
         assert!(read(data.path()).is_none());
         let keyring = || Keyring::new(vec![RootKey::generate().expect("a root key")]);
@@ -304,7 +304,10 @@ mod tests {
         let [entry] = &key_file.root_keys[..] else {
             panic!("{} root keys", key_file.root_keys.len());
         };
-        assert_eq!((entry.id, &entry.mark), (root_key.id(), &expected));
+        assert_eq!(
+            (entry.id, &entry.possession_proof),
+            (root_key.id(), &expected)
+        );
         let transport_key = entry.transport_key.as_ref().expect("a secret");
         assert_eq!(
             transport_key.expose(),

@@ -24,7 +24,7 @@ impl Dialer {
             proof: proof.clone().into(),
         });
         let request = proto::ProbeKeystoreRequest {
-            mark: probe.mark.clone(),
+            probe_file: probe.probe_file.clone(),
             nonce: probe.nonce.clone().into(),
             keys: keys.collect(),
             is_empty: probe.is_empty,
@@ -61,7 +61,7 @@ impl Dialer {
 pub(crate) fn probe_from(request: proto::ProbeKeystoreRequest) -> SharedKeystoreChallenge {
     let keys = request.keys.into_iter().take(KEYS_COMPARED_MAX);
     SharedKeystoreChallenge {
-        mark: request.mark,
+        probe_file: request.probe_file,
         nonce: request.nonce.to_vec(),
         keys: keys.map(|key| (key.name, key.proof.to_vec())).collect(),
         is_empty: request.is_empty,

@@ -1,4 +1,5 @@
-//! Sends root key requests over gRPC, and decodes incoming ones.
+//! Sends and decodes the request with which a restarted member gets a root key back from another
+//! node. The member proves that it has had the key, and receives it encrypted for its own node key.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use super::proto;
 use crate::messages::{NodeRef, RootKeyRequest};
 
 impl Dialer {
-    /// Requests a root key from `node`. Returns `None` on any failure, because the caller also asks
-    /// other nodes and retries.
+    /// Requests a root key from `node`, and returns it encrypted. Returns `None` if `node` refuses
+    /// or the call fails, because the caller also asks other nodes and retries.
     pub(crate) async fn request_root_key(
         &self,
         node: NodeRef<'_>,
@@ -22,7 +23,7 @@ impl Dialer {
         let request = proto::RequestRootKeyRequest {
             root_key_id: request.root_key.0.to_vec().into(),
             node_key: request.public.clone().into(),
-            mark: request.mark.clone().into(),
+            possession_proof: request.possession_proof.clone().into(),
         };
 
         let call = self.control(node, timeout, move |mut client| async move {
@@ -31,16 +32,18 @@ impl Dialer {
                 .await
         });
 
-        let sealed = call.await.ok()?.root_key;
-        (!sealed.is_empty()).then(|| sealed.to_vec())
+        // An empty response is a refusal.
+        let encrypted = call.await.ok()?.root_key;
+        (!encrypted.is_empty()).then(|| encrypted.to_vec())
     }
 }
 
+/// Encodes root key IDs for a message.
 pub(crate) fn ids_to(ids: &[RootKeyId]) -> Vec<Bytes> {
     ids.iter().map(|id| Bytes::copy_from_slice(&id.0)).collect()
 }
 
-/// Converts root key IDs, skipping malformed ones.
+/// Decodes root key IDs, skipping malformed ones.
 pub(super) fn ids_from(ids: &[Bytes]) -> Vec<RootKeyId> {
     ids.iter()
         .map(|id| <[u8; 8]>::try_from(&id[..]))
@@ -48,11 +51,11 @@ pub(super) fn ids_from(ids: &[Bytes]) -> Vec<RootKeyId> {
         .collect()
 }
 
-/// Converts a request for a root key. Returns `None` if it is malformed.
+/// Decodes a request for a root key. Returns `None` if it is malformed.
 pub(crate) fn request_from(request: &proto::RequestRootKeyRequest) -> Option<RootKeyRequest> {
     Some(RootKeyRequest {
         root_key: RootKeyId(request.root_key_id[..].try_into().ok()?),
         public: request.node_key.to_vec(),
-        mark: request.mark.to_vec(),
+        possession_proof: request.possession_proof.to_vec(),
     })
 }

@@ -78,14 +78,15 @@ impl<M: MemberProber> SharedKeyStore<M> {
 
     /// Checks the evidence in `probe`: its probe file, then its temporary entry, then its keys.
     async fn compare_probe(&self, probe: &SharedKeystoreChallenge) -> KeystoreProbeResult {
-        // An empty `mark` means that the sender has written no probe file. Otherwise a missing file
-        // proves that the keystores differ. If the file is found, the keys are still compared.
+        // An empty `probe_file` means that the sender has written no probe file. Otherwise a
+        // missing file proves that the keystores differ. If the file is found, the keys are still
+        // compared.
         let mut has_mark = false;
-        if !probe.mark.is_empty() {
+        if !probe.probe_file.is_empty() {
             let Some(files) = self.store.files() else {
                 return KeystoreProbeResult::Other;
             };
-            match files.has_probe_file(&probe.mark).await {
+            match files.has_probe_file(&probe.probe_file).await {
                 Ok(true) => has_mark = true,
                 Ok(false) => return KeystoreProbeResult::Other,
                 Err(_) => return KeystoreProbeResult::Away,

@@ -31,8 +31,7 @@ pub(super) enum SharedKeystoreEvidence {
     /// check.
     Keys,
     /// Proof that the node knows an entry created just for this probe. A copy of the keystore would
-    /// fail this check. Older releases ignore the entry, and compare the existing keys that are
-    /// sent with it.
+    /// fail this check.
     Entry,
 }
 
@@ -43,51 +42,20 @@ impl<M: MemberProber> SharedKeyStore<M> {
         &self,
         evidence: SharedKeystoreEvidence,
     ) -> Option<Vec<(String, KeystoreProbeResult)>> {
+        let nonce = random::array::<16>().ok()?;
         // An unreachable keystore can't provide evidence.
         self.store.status().await.ok()?;
 
-        let is_directory = self.store.files().is_some();
-        let entry = if evidence == SharedKeystoreEvidence::Entry && !is_directory {
-            match ProofEntry::create(&self.store).await {
-                Ok(entry) => Some(entry),
-                // A later probe may be able to create the entry.
-                Err(problem) if problem.is_transient() => return None,
-                // The other nodes have missed an earlier entry, so this keystore may be a copy of
-                // theirs. Don't fall back to the keys alone, because a copy would pass that check.
-                Err(_) if self.state().entry_missed_at.is_some() => return None,
-                Err(problem) => {
-                    tracing::warn!(
-                        %problem,
-                        "failed to create a temporary entry in the keystore; only some keys are \
-                         compared to find out whether all nodes use the same keystore"
-                    );
-                    None
-                }
+        let (probe_file, entry) = match self.store.files() {
+            Some(files) => (files.create_probe_file().await, None),
+            None if evidence == SharedKeystoreEvidence::Entry => {
+                (None, self.create_entry().await.ok()?)
             }
-        } else {
-            None
+            None => (None, None),
         };
-
-        let nonce = random::array::<16>().ok()?;
-        let mark = match self.store.files() {
-            Some(files) => files.create_probe_file().await,
-            None => None,
-        };
-
-        let (keys, is_empty) = self.sample_keys().await;
-        // The temporary entry must be the first key, because the other nodes look for it there.
-        let entry_key = entry.iter().map(|entry| (&entry.name, &entry.value));
-        let keys = entry_key
-            .chain(keys.iter().map(|(name, value)| (name, value)))
-            .take(KEYS_COMPARED_MAX)
-            .map(|(name, value)| (name.clone(), proof(&nonce, name, value)));
-        let probe = SharedKeystoreChallenge {
-            // An empty name means that there is no probe file.
-            mark: mark.clone().unwrap_or_default(),
-            nonce: nonce.to_vec(),
-            keys: keys.collect(),
-            is_empty,
-        };
+        let probe = self
+            .build_probe(&nonce, probe_file.clone(), entry.as_ref())
+            .await;
 
         let mut responses = self.members.probe(&probe).await;
         // Sort by name for messages, because the responses are ordered by random node IDs.
@@ -95,8 +63,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
             responses.sort_by(|(left, _), (right, _)| left.cmp(right));
         }
 
-        if let (Some(files), Some(mark)) = (self.store.files(), mark) {
-            files.remove_probe_file(mark).await;
+        if let (Some(files), Some(name)) = (self.store.files(), probe_file) {
+            files.remove_probe_file(name).await;
         }
         if let Some(entry) = entry {
             let _ =
@@ -105,6 +73,51 @@ impl<M: MemberProber> SharedKeyStore<M> {
         }
 
         responses
+    }
+
+    /// Creates a temporary entry. Returns `None` if the keystore refuses it and the keys alone are
+    /// enough evidence. Fails if no probe should be sent now.
+    async fn create_entry(&self) -> Result<Option<ProofEntry>, ()> {
+        match ProofEntry::create(&self.store).await {
+            Ok(entry) => Ok(Some(entry)),
+            // A later probe may be able to create the entry.
+            Err(problem) if problem.is_transient() => Err(()),
+            // The other nodes have missed an earlier entry, so this keystore may be a copy of
+            // theirs. Don't fall back to the keys alone, because a copy would pass that check.
+            Err(_) if self.state().entry_missed_at.is_some() => Err(()),
+            Err(problem) => {
+                tracing::warn!(
+                    %problem,
+                    "failed to create a temporary entry in the keystore; only some keys are \
+                     compared to find out whether all nodes use the same keystore"
+                );
+                Ok(None)
+            }
+        }
+    }
+
+    /// Builds the probe from the probe file, the temporary `entry` and a sample of the keys.
+    async fn build_probe(
+        &self,
+        nonce: &[u8],
+        probe_file: Option<String>,
+        entry: Option<&ProofEntry>,
+    ) -> SharedKeystoreChallenge {
+        let (keys, is_empty) = self.sample_keys().await;
+        // The temporary entry must be the first key, because the other nodes look for it there.
+        let entry_key = entry.iter().map(|entry| (&entry.name, &entry.value));
+        let keys = entry_key
+            .chain(keys.iter().map(|(name, value)| (name, value)))
+            .take(KEYS_COMPARED_MAX)
+            .map(|(name, value)| (name.clone(), proof(nonce, name, value)));
+
+        SharedKeystoreChallenge {
+            // An empty name means that there is no probe file.
+            probe_file: probe_file.unwrap_or_default(),
+            nonce: nonce.to_vec(),
+            keys: keys.collect(),
+            is_empty,
+        }
     }
 
     /// Returns a sample of the keys in the keystore, and whether the keystore is known to be empty.
