@@ -1,6 +1,7 @@
 """An HTTPS connection that stays open, because handshakes would take most of the check's processor time."""
 
 import http.client
+import select
 import ssl
 from pathlib import Path
 
@@ -38,6 +39,11 @@ class Connection:
         except (OSError, http.client.HTTPException) as error:
             self.close()
             return Outcome(False, 0, repr(error).encode(), route)
+
+    def drop_if_closed(self) -> None:
+        """Drops an idle connection that the server has closed, as the connection pools of real clients do."""
+        if self.https.sock is not None and select.select([self.https.sock], [], [], 0)[0]:
+            self.close()
 
     def close(self) -> None:
         self.https.close()

@@ -39,8 +39,8 @@ class Node(Process):
         self.address = f"127.0.0.1:{PORTS[name]}"
         self.connection = self.connect()
 
-    def start(self) -> None:
-        self.start_server(self.program.path, f"{self.name}.yml")
+    def start(self, **variables: str) -> None:
+        self.start_server(self.program.path, f"{self.name}.yml", **variables)
 
     def wait_until_ready(self) -> None:
         wait_for(f"{self.name} to be ready", lambda: self.send("GET /v1/ready").ok)

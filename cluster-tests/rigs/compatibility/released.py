@@ -1,10 +1,11 @@
 #!/usr/bin/env -S python3 -B
 """Saves the data of a release, and checks that later programs can still use it.
 
-  released.py make  KES DATA      stores every kind of data with the program KES, and packs it as DATA
-  released.py check KES DATA      checks that KES serves everything in a copy of DATA, also after it has replayed the logs
-  released.py roll  OLD NEW DATA  upgrades clusters from OLD to NEW under load, and downgrades them
-  released.py mix   TWO ONE DATA  kills the leaders of a cluster in which two nodes run the program TWO, and one runs ONE
+  released.py make   KES DATA      stores every kind of data with the program KES, and packs it as DATA
+  released.py check  KES DATA      checks that KES serves everything in a copy of DATA, also after it has replayed the logs
+  released.py roll   OLD NEW DATA  upgrades clusters from OLD to NEW under load, and downgrades them
+  released.py mix    TWO ONE DATA  kills the leaders of a cluster in which two nodes run the program TWO, and one runs ONE
+  released.py faults ONE TWO DATA  lets ONE lead two nodes of TWO through a lost disk, a power cut, slow disks and slow links
 
 A program may be compressed (kes.xz). DATA is a .tar.xz file. The exit code is 0 if all checks pass.
 """
@@ -18,13 +19,14 @@ from pathlib import Path
 
 from deployment import Failure
 from released_check import check
+from released_faults import faults
 from released_make import make
 from released_mix import mix
 from released_roll import roll
 from server import Program, isolate, unpack
 
 # Number of arguments of each verb.
-VERBS = {"make": 2, "check": 2, "roll": 3, "mix": 3}
+VERBS = {"make": 2, "check": 2, "roll": 3, "mix": 3, "faults": 3}
 
 
 def load_program(path: Path, work: Path) -> Program:
@@ -43,7 +45,7 @@ def run(verb: str, programs: list[Program], data: Path, directory: Path) -> str:
         archive.extractall(directory, filter="data")
     if verb == "check":
         return check(programs[0], directory)
-    return (roll if verb == "roll" else mix)(programs[0], programs[1], directory)
+    return {"roll": roll, "mix": mix, "faults": faults}[verb](programs[0], programs[1], directory)
 
 
 def main(verb: str = "", *arguments: str) -> int:

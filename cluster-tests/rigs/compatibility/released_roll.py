@@ -53,7 +53,9 @@ class Load:
 
     def send(self, route: str, body: bytes | None) -> Outcome:
         def attempt() -> Outcome:
-            outcome = next(self.connections).send_once(route, body, {})
+            connection = next(self.connections)
+            connection.drop_if_closed()
+            outcome = connection.send_once(route, body, {})
             self.failovers += not is_response(outcome)
             return outcome
 
