@@ -17,6 +17,7 @@ use keswick_state_machine::level::OLDEST_SERVED_LEVEL;
 use keswick_state_machine::{Command, MemberRecord, Op, Outcome, Proposal, SiteChange, State};
 use keswick_storage::{
     DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageHandle, Vote, new_log_id,
+    next_index,
 };
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
@@ -162,9 +163,12 @@ impl StoredClusterInfo {
     ) -> Result<Self, RecoveryError> {
         let node = handle.node_id();
         let applied = handle.applied().load_full();
-        let membership = applied.membership.membership().clone();
-        // Prefer the membership in the log, which may be newer than the applied one.
-        let membership = last_membership(log).await?.unwrap_or(membership);
+        // A removal that is not applied may never have been committed, so that its member is still
+        // running. Include the members of all these memberships, each with its latest addresses.
+        let mut memberships = vec![applied.membership.membership().clone()];
+        memberships.extend(memberships_from(log, next_index(applied.last_applied)).await?);
+        let mut members = BTreeMap::new();
+        members.extend(memberships.iter().flat_map(Membership::nodes));
 
         let last = log
             .get_log_state()
@@ -174,7 +178,7 @@ impl StoredClusterInfo {
 
         // Keep the stored name and addresses if the configuration is that of another member, or has
         // a wildcard address such as `0.0.0.0`, which other nodes can't dial.
-        let member = match membership.get_node(&node) {
+        let member = match members.get(&node).copied() {
             Some(stored)
                 if stored.name != configured.name || is_wildcard(&configured.cluster_address) =>
             {
@@ -183,9 +187,9 @@ impl StoredClusterInfo {
             _ => configured,
         };
 
-        let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        let mut others: Vec<_> = membership
-            .nodes()
+        let voters: BTreeSet<NodeId> = memberships.iter().flat_map(Membership::voter_ids).collect();
+        let mut others: Vec<_> = members
+            .into_iter()
             .filter(|(id, _)| **id != node)
             .map(|(id, member)| (*id, member.clone(), voters.contains(id)))
             .collect();
@@ -345,10 +349,13 @@ pub async fn recover_node(
         .map(|(id, member, _)| (*id, member.clone()));
     let membership_entry = Entry {
         log_id: new_log_id(term, node, last.index + 1),
-        payload: EntryPayload::Membership(Membership::new_with_defaults(
-            vec![BTreeSet::from([node])],
-            learners.chain([(node, member)]).collect::<BTreeMap<_, _>>(),
-        )),
+        payload: EntryPayload::Membership(
+            Membership::new(
+                vec![BTreeSet::from([node])],
+                learners.chain([(node, member)]).collect::<BTreeMap<_, _>>(),
+            )
+            .map_err(recovery_error)?,
+        ),
     };
     let last_index = membership_entry.log_id.index;
     log.blocking_append([membership_entry])
@@ -391,25 +398,22 @@ fn recovery_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) ->
     RecoveryError::Failed(error.into())
 }
 
-/// Returns the last membership in the log, if there is one.
-async fn last_membership(
+/// Returns the memberships in the log from the index `next` on, in their order.
+async fn memberships_from(
     log: &mut LogStore,
-) -> Result<Option<Membership<NodeId, Member>>, RecoveryError> {
+    mut next: u64,
+) -> Result<Vec<Membership<NodeId, Member>>, RecoveryError> {
     let mut reader = log.reader();
-    let state = log.get_log_state().await?;
-    let end = state.last_log_id.map_or(0, |last| last.index + 1);
-    let mut next = state
-        .last_purged_log_id
-        .map_or(0, |purged| purged.index + 1);
+    let end = next_index(log.get_log_state().await?.last_log_id);
 
-    let mut found = None;
+    let mut found = Vec::new();
     while next < end {
         let entries = reader.limited_get_log_entries(next, end).await?;
         let Some(last) = entries.last() else { break };
         next = last.log_id.index + 1;
         for entry in entries {
             if let EntryPayload::Membership(membership) = entry.payload {
-                found = Some(membership);
+                found.push(membership);
             }
         }
     }
@@ -517,4 +521,41 @@ fn exclusion_ops(stored: &StoredClusterInfo, survivors: &Survivors, state: &Stat
     }
 
     ops
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_storage::NoopDiskHooks;
+
+    use super::*;
+
+    /// A recovery would otherwise neither query nor exclude that member.
+    #[tokio::test]
+    async fn a_member_counts_until_its_removal_is_applied() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let mut storage = Storage::open(folder.path(), Arc::new(NoopDiskHooks)).expect("a storage");
+        let node = storage.handle.node_id();
+        let other = node ^ 1;
+        let entry = |index, voters: &[NodeId]| {
+            let voters = vec![voters.iter().copied().collect()];
+            Entry {
+                log_id: new_log_id(1, node, index),
+                payload: EntryPayload::Membership(Membership::new_with_defaults(voters, [])),
+            }
+        };
+        let entries = [entry(0, &[node, other]), entry(1, &[node])];
+        storage
+            .log
+            .blocking_append(entries.clone())
+            .await
+            .expect("written");
+
+        let expected = [vec![(other, Member::default(), true)], Vec::new()];
+        for (entry, others) in entries.into_iter().zip(expected) {
+            storage.state.apply_all([entry]).await.expect("applied");
+            let stored =
+                StoredClusterInfo::read(&mut storage.log, &storage.handle, Member::default());
+            assert_eq!(stored.await.expect("read").others, others);
+        }
+    }
 }
