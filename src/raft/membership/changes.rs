@@ -6,7 +6,7 @@
 //! voters, a change can be neither completed nor undone. The leader therefore queries the new
 //! voters before it writes anything (`super::majority`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
@@ -28,6 +28,9 @@ use crate::view::MemberView;
 
 /// Lock that the leader holds while it changes the membership.
 type MembershipGuard = OwnedMutexGuard<()>;
+
+/// The voters and the addresses of all members, as the log stores them.
+type RaftMembers = openraft::Membership<NodeId, Member>;
 
 /// What happens to the members that lose their vote in a membership change.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,9 +150,7 @@ async fn write_change(
 
     // Ignore the error of an invalid change, because `change_membership` reports it.
     let goal = change.clone().apply(members, keeps_removed).ok();
-    let joint = goal
-        .filter(|goal| goal.get_joint_config().last() != members.get_joint_config().last())
-        .map(|goal| members.joint_with(&goal));
+    let joint = goal.and_then(|goal| joint_configuration(members, &goal));
     let has_two_steps = joint.is_some();
     if let Some(joint) = joint {
         let is_unchanged = Precondition::LastMembershipLogId {
@@ -165,6 +166,23 @@ async fn write_change(
         Err(error) if has_two_steps => Err(membership_error(error).begun()),
         Err(error) => Err(membership_error(error)),
     }
+}
+
+/// Returns the step from `current` to `goal`, or `None` if they have the same newest voters.
+///
+/// If `current` is an unfinished change, its old voters are left out: followers reject a membership
+/// with three sets of voters, and thus all later entries. This is safe, because openraft accepts
+/// the step only once `current` is committed.
+fn joint_configuration(current: &RaftMembers, goal: &RaftMembers) -> Option<RaftMembers> {
+    let voters = current.get_joint_config().last()?;
+    if goal.get_joint_config().last() == Some(voters) {
+        return None;
+    }
+
+    let nodes = current.nodes().map(|(id, member)| (*id, member.clone()));
+    let finished =
+        RaftMembers::new(vec![voters.clone()], nodes.collect::<BTreeMap<_, _>>()).ok()?;
+    Some(finished.joint_with(goal))
 }
 
 pub(super) fn membership_error(
@@ -201,4 +219,26 @@ pub(super) fn log_if_two_voters(voters: &BTreeSet<NodeId>) {
 
 pub(super) fn last_voter_error() -> MembershipError {
     MembershipError::Conflict("cannot remove the last voting member".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members(sets: &[&[NodeId]]) -> RaftMembers {
+        let nodes = sets.concat().into_iter().map(|id| (id, Member::default()));
+        let sets = sets.iter().map(|set| set.iter().copied().collect());
+        RaftMembers::new(sets.collect(), nodes.collect::<BTreeMap<_, _>>()).expect("a membership")
+    }
+
+    #[test]
+    fn a_change_during_an_unfinished_one_has_two_sets_of_voters() {
+        let unfinished = members(&[&[1, 2, 3, 4, 5], &[1, 2, 3, 4]]);
+
+        let joint = joint_configuration(&unfinished, &members(&[&[1, 2, 3]]));
+        assert_eq!(joint, Some(members(&[&[1, 2, 3, 4], &[1, 2, 3]])));
+
+        let completion = members(&[&[1, 2, 3, 4]]);
+        assert_eq!(joint_configuration(&unfinished, &completion), None);
+    }
 }
