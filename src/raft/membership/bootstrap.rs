@@ -141,6 +141,11 @@ pub(crate) async fn until_member(
     let mut rounds = WaitRounds::default();
     while !is_initialized(raft).await? {
         let responses = query_founders(settings, own, root_keys, dialer).await;
+        let mut statuses = responses.iter().flat_map(|founder| &founder.status);
+        if statuses.all(|status| status.applied.unwrap_or(0) == 0) {
+            rounds.note_pending_bootstrap();
+        }
+
         match next_step(settings, own.id, &responses, BootstrapTrigger::Start) {
             Step::Bootstrap(members) => match raft.initialize(members).await {
                 // `NotAllowed` means that another node has initialized this one in the meantime.

@@ -159,9 +159,17 @@ pub(super) struct WaitRounds {
     for_this_reason: u32,
     /// Number of rounds since the start, with any reason.
     total: u32,
+    /// Whether a round has shown that no cluster was running yet.
+    is_bootstrap_pending: bool,
 }
 
 impl WaitRounds {
+    /// Notes that no founder has applied a log entry. One that has data is then bootstrapping the
+    /// cluster, and its first message to this node waits for its disk.
+    pub(super) fn note_pending_bootstrap(&mut self) {
+        self.is_bootstrap_pending = true;
+    }
+
     /// Counts a round that ended with `reason`, and returns whether to report that reason now.
     pub(super) fn count(&mut self, reason: &BootstrapWaitReason, now: Instant) -> bool {
         if self.skips_round(reason, now) {
@@ -180,7 +188,7 @@ impl WaitRounds {
         self.total += 1;
         self.last = Some((reason.clone(), now));
 
-        let is_first_reason = self.for_this_reason == self.total;
+        let is_first_reason = self.for_this_reason == self.total && !self.is_bootstrap_pending;
         // Compare for equality, so that a reason is reported once, not in every later round.
         self.for_this_reason == reason.rounds_until_report(is_first_reason)
     }
@@ -240,6 +248,24 @@ impl fmt::Display for UnreachableFounder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_bootstrap_is_not_reported_as_a_cluster_without_this_node() {
+        let exists = BootstrapWaitReason::ClusterExists {
+            member: "a".to_owned(),
+            name: "b".to_owned(),
+            address: "b:1".to_owned(),
+        };
+        let reported_round = |mut rounds: WaitRounds| {
+            let start = Instant::now();
+            (1..90).find(|round| rounds.count(&exists, start + BOOTSTRAP_PAUSE * *round))
+        };
+        assert_eq!(reported_round(WaitRounds::default()), Some(2));
+
+        let mut rounds = WaitRounds::default();
+        rounds.note_pending_bootstrap();
+        assert_eq!(reported_round(rounds), Some(ROUNDS_UNTIL_NOT_MEMBER_REPORT));
+    }
 
     #[test]
     fn an_existing_cluster_is_reported_once_although_its_members_respond_only_sometimes() {
