@@ -288,6 +288,7 @@ async fn check(path: &Path, acknowledged: &AcknowledgedWrites, states: &BTreeMap
 
     // After openraft's startup, the state is still correct, and no snapshot is ahead of it.
     StorageHelper::new(&mut storage.log, &mut storage.state)
+        .with_id(1)
         .get_initial_state()
         .await
         .map(drop)
@@ -546,7 +547,7 @@ async fn a_kill_before_the_state_is_written_loses_nothing() {
     // The state must be current even before Raft runs. A starting node looks up in the state which
     // root keys it needs, and a stale state could name a retired one.
     assert_eq!(content(&mut restarted).await, before);
-    let mut initial = StorageHelper::new(&mut restarted.log, &mut restarted.state);
+    let mut initial = StorageHelper::new(&mut restarted.log, &mut restarted.state).with_id(1);
     initial.get_initial_state().await.map(drop).expect("start");
     assert_eq!(content(&mut restarted).await, before);
 }

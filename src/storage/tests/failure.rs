@@ -157,7 +157,11 @@ async fn a_vote_is_not_given_if_it_is_not_durable() {
         .save_vote(&Vote::new(1, 1))
         .await
         .expect_err("vote given");
-    assert_eq!(storage.log.reader().read_vote().await.expect("vote"), None);
+
+    // A later fsync could report success for data that the failed one has lost.
+    *disk.fsync.lock().expect("lock") = None;
+    let repeated = storage.log.save_vote(&Vote::new(1, 1)).await;
+    repeated.expect_err("vote given");
 }
 
 #[tokio::test]

@@ -269,6 +269,7 @@ async fn a_snapshot_older_than_the_log_is_built_again() {
     assert_eq!(content(&mut storage).await.snapshot, None);
 
     openraft::StorageHelper::new(&mut storage.log, &mut storage.state)
+        .with_id(1)
         .get_initial_state()
         .await
         .map(drop)

@@ -77,6 +77,11 @@ impl CallRecorder {
         entries.map(|entry| entry.log_id.index).collect()
     }
 
+    /// Returns the number of append calls in progress, each of which holds a weak reference.
+    pub(super) fn pending_appends(&self) -> usize {
+        Arc::weak_count(&self.0)
+    }
+
     fn pick(&self, number: usize) -> Option<(NodeId, Member, RecordedCall)> {
         let calls = self.0.lock().expect("the lock");
         // Multiply by a prime, so that consecutive numbers pick scattered calls.
@@ -118,6 +123,7 @@ impl RaftNetworkV2<TypeConfig> for DuplicatingClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, Failure> {
+        let _pending = Arc::downgrade(&self.recorder.0);
         // Don't record heartbeats, which would crowd out all other calls.
         if !request.entries.is_empty() {
             let call = RecordedCall::Append(request.clone());

@@ -10,19 +10,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::task;
 use keswick_state_machine::Command;
-use keswick_storage::{TypeConfig, Vote};
+use keswick_storage::{NoopDiskHooks, TypeConfig, Vote};
+use openraft::ReadPolicy;
 use openraft::errors::RPCError;
-use openraft::network::{RaftNetworkFactory as _, RaftNetworkV2 as _};
+use openraft::network::RaftNetworkV2 as _;
 use openraft::raft::AppendEntriesRequest;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::harness::{Node, rpc_timeout_ms, within_test_timeout};
+use super::duplicates::{CallRecorder, DuplicatingNetwork};
+use super::harness::{Node, config, form_cluster, rpc_timeout_ms, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
 use crate::limits::CLUSTER_HANDSHAKES_MAX;
 
@@ -121,25 +122,29 @@ async fn a_stalled_connection_is_replaced() {
     assert_eq!(one.connector.dial_count(), 2);
 }
 
-/// openraft doesn't cancel the calls to the other members when a majority has responded to a read
-/// barrier.
+/// A read barrier ends when a majority has responded, without waiting for the other members.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_barriers_do_not_pile_up_at_a_slow_member() {
-    let (one, two, _switch) = nodes_with_a_proxy(0).await;
-    let mut network = one.network();
-    let mut clients = Vec::new();
-    for _ in 0..100 {
-        clients.push(network.new_client(two.id, &two.member).await);
-    }
-    let mut calls: Vec<_> = clients
-        .iter_mut()
-        .map(|client| Box::pin(client.append_entries(heartbeat(&one), rpc_timeout_ms(10_000))))
-        .collect();
+    let recorder = CallRecorder::default();
+    let recorded = |network| DuplicatingNetwork {
+        network,
+        recorder: recorder.clone(),
+    };
+    let leader = Node::start_with("one", Arc::new(NoopDiskHooks), config(), recorded).await;
+    let nodes = [leader, Node::start("two").await, Node::start("slow").await];
+    let (epoch_sender, epoch) = watch::channel(1);
+    let address = &nodes[2].member.cluster_address;
+    let proxy_address = proxy(address.clone(), epoch).await;
+    nodes[0].connector.redirect(address, proxy_address);
+    form_cluster(&nodes).await;
 
-    // Each new client's heartbeat counts as a read barrier. Those above the limit of 32 fail
-    // immediately, so keep only the calls that are still waiting.
-    calls.retain_mut(|call| call.now_or_never().is_none());
-    assert_eq!(calls.len(), 32);
+    epoch_sender.send_replace(0);
+    for _ in 0..100 {
+        let read = || nodes[0].raft.get_read_log_id(ReadPolicy::ReadIndex);
+        within_test_timeout(async { while read().await.is_err() {} }).await;
+        // Each of the two members can have one heartbeat and one call with entries.
+        assert!(recorder.pending_appends() <= 4);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
