@@ -1,9 +1,12 @@
 import java.io.File;
 import java.io.FileInputStream;
+import java.io.IOException;
 import java.net.URI;
 import java.security.KeyStore;
 import java.security.cert.CertificateException;
 import java.security.cert.CertificateFactory;
+import java.time.Duration;
+import java.time.Instant;
 import java.util.Scanner;
 import javax.net.ssl.HttpsURLConnection;
 import javax.net.ssl.KeyManager;
@@ -15,6 +18,9 @@ import javax.net.ssl.TrustManagerFactory;
 
 /** Requests URLs with Java's default certificate checks. check.sh describes the input and the output. */
 final class Client {
+    /** The server closes a connection whose handshake takes longer. */
+    private static final Duration HANDSHAKE_TIMEOUT = Duration.ofSeconds(5);
+
     /** Trusts every certificate in a PEM file, whereas `keytool -importcert` imports only the first. */
     private static TrustManager[] trust(String path) throws Exception {
         var store = KeyStore.getInstance(KeyStore.getDefaultType());
@@ -47,6 +53,19 @@ final class Client {
         }
     }
 
+    /** Repeats a handshake that took too long. On a busy machine, the first one does while Java loads its classes. */
+    private static String requestInTime(KeyManager[] identity, String trusted, String url) throws Exception {
+        var deadline = Instant.now().plus(HANDSHAKE_TIMEOUT);
+        try {
+            return request(identity, trusted, url);
+        } catch (IOException error) {
+            if (Instant.now().isBefore(deadline)) {
+                throw error;
+            }
+            return request(identity, trusted, url);
+        }
+    }
+
     public static void main(String[] arguments) throws Exception {
         var password = "test-password".toCharArray();
         var identity = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
@@ -55,7 +74,7 @@ final class Client {
         while (input.hasNext()) {
             var trusted = input.next();
             var url = input.next();
-            System.out.println(trusted + " " + url + " " + request(identity.getKeyManagers(), trusted, url));
+            System.out.println(trusted + " " + url + " " + requestInTime(identity.getKeyManagers(), trusted, url));
         }
     }
 }
