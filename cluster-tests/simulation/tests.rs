@@ -21,13 +21,12 @@ const PAST_FAILURES: &[(&str, u64)] = &[
     ("a_restarted_node_serves_no_deleted_key", 3),
     // purge-ignores-members
     ("a_member_that_is_cut_off_serves_no_purged_key", 5),
-    // snapshot-shortens-pending-purge
-    ("a_snapshot_does_not_shorten_a_pending_purge", 6),
     // rejected-request-takes-effect
     ("a_late_copy_of_a_rejected_request_has_no_effect", 7),
     // half-removed-leader-changes-members
     ("a_half_removed_leader_rejects_membership_changes", 46),
-    // higher-vote-before-snapshot
+    // openraft itself prevents these two faults, so they are not planted.
+    ("a_snapshot_does_not_shorten_a_pending_purge", 6),
     ("a_higher_vote_does_not_stop_a_leader", 47),
     // Fails if the leader keeps writing during a transfer of leadership. That fault is not planted.
     (
