@@ -342,9 +342,13 @@ impl NodeServer {
     /// Records that the leader was heard from. Does nothing if its `vote` is older than this
     /// node's.
     fn record_leader_contact(&self, vote: &Vote) {
-        if *vote >= self.raft.metrics().borrow_watched().vote {
+        if self.is_current(vote) {
             self.elections.record_leader_contact();
         }
+    }
+
+    fn is_current(&self, vote: &Vote) -> bool {
+        *vote >= self.raft.metrics().borrow_watched().vote
     }
 
     /// Checks that `vote` belongs to the calling node.

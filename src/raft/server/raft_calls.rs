@@ -269,8 +269,11 @@ impl RaftService for RaftApi {
             // from taking that silence as a reason for an election.
             let _in_progress = self.node.elections.begin_call().await;
             let (response, is_partial) = self.append(request, decode_error).await?;
-            // Restart the election timeout, because the leader was waiting for this response.
-            self.node.record_leader_contact(&leader_log.vote);
+            // Restart the election timeout, because the leader was waiting for this response. It
+            // may have exited since it sent the request.
+            if self.node.is_current(&leader_log.vote) {
+                self.node.elections.restart_election_timeout();
+            }
 
             if self.confirm_up_to_date(leader_log, &response).await {
                 // Record how old this proof of being up to date is: the leader's own time without a

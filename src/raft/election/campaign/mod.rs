@@ -74,6 +74,9 @@ struct Inner {
     /// Shows whether a call from a leader or a candidate is in progress, during which this node
     /// grants no pre-vote. Each call holds a read lock, so `try_write` fails while there is one.
     calls: RwLock<()>,
+    /// Locked while this node votes, and while it decides to campaign. A vote between that decision
+    /// and the campaign would elect a leader that the campaign deposes at once.
+    voting: tokio::sync::Mutex<()>,
     started: Instant,
     /// When this node last heard from a leader.
     leader_contact: QuorumContactTracker<SystemClock>,
@@ -121,6 +124,7 @@ impl CampaignController {
             timing,
             write_delay,
             calls: RwLock::new(()),
+            voting: tokio::sync::Mutex::default(),
             started: Instant::now(),
             leader_contact: QuorumContactTracker::with_clock(SystemClock::start()),
             leader_exit: Mutex::new(None),
@@ -139,8 +143,13 @@ impl CampaignController {
 
     /// Records that this node has heard from the leader, which may be busy sending a snapshot.
     pub(crate) fn record_leader_contact(&self) {
-        self.0.leader_contact.record_confirmed(Duration::ZERO);
+        self.restart_election_timeout();
         *self.leader_exit() = None;
+    }
+
+    /// Counts the leader's silence from now on. An exit that this node has seen stays recorded.
+    pub(crate) fn restart_election_timeout(&self) {
+        self.0.leader_contact.record_confirmed(Duration::ZERO);
     }
 
     /// Returns whether this node has not heard from any leader for a long time. openraft doesn't
@@ -393,7 +402,8 @@ impl CampaignController {
             return ElectionStep::Refused;
         }
 
-        // Over slow links, another election can begin or end during the pre-vote.
+        // Another election can begin or end during the pre-vote.
+        let voting = self.0.voting.lock().await;
         if !self.is_election_due(vote).await {
             return ElectionStep::Wait(self.0.timing.short_pause());
         }
@@ -412,6 +422,7 @@ impl CampaignController {
         }
 
         self.campaign().await;
+        drop(voting);
         // Wait until the vote is stored, because the requests are only sent afterwards.
         self.stored_vote().await;
         self.pause_for_election();

@@ -42,6 +42,7 @@ impl CampaignController {
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, ClusterError> {
         let _in_progress = self.begin_call().await;
+        let _voting = self.0.voting.lock().await;
         let response = if self.is_lease_over() {
             self.vote_without_lease(request).await?
         } else {

@@ -221,6 +221,8 @@ async fn start_voters_with_endless_lease() -> Vec<Node> {
         nodes.push(Node::start_with(name, hooks, Arc::clone(&config), |network| network).await);
     }
     form_cluster(&nodes).await;
+    // A heartbeat that arrives after the exit would show a living leader, for the whole lease.
+    nodes[0].raft.runtime_config().heartbeat(false);
     let (first, last) = (&nodes[0], nodes[0].write(1).await);
     for node in &nodes[1..] {
         until(|| {
@@ -284,6 +286,8 @@ async fn one_voter_that_finds_the_leader_exited_starts_no_election() {
     assert!(!would_vote(three, two).await);
     assert_eq!((term(two), term(three)), (before, before));
 
+    two.elections.restart_election_timeout();
+    assert!(would_vote(two, three).await, "an earlier call has ended");
     two.elections.record_leader_contact();
     assert!(!would_vote(two, three).await, "the leader was heard again");
 }
