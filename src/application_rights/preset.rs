@@ -276,7 +276,7 @@ pub fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
             .0
             .iter()
             .filter_map(|rule| rule.strip_prefix(operation))
-            .filter(|pattern| is_valid_pattern(pattern))
+            .filter(|pattern| secrets::first_invalid(&[pattern], is_valid_key_name).is_none())
             .collect::<Vec<_>>()
     };
 
@@ -287,23 +287,13 @@ pub fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
         .unwrap_or_default()
 }
 
-/// Returns whether `pattern` is a key name, or the start of one followed by `*`.
-fn is_valid_pattern(pattern: &str) -> bool {
-    match pattern.strip_suffix('*') {
-        // Validate a prefix by completing it to a name with an arbitrary letter, because a prefix
-        // may be empty, or end with a character that a whole name can't end with.
-        Some(start) => is_valid_key_name(&format!("{start}x")),
-        None => is_valid_key_name(pattern),
-    }
-}
-
 /// Splits the values of `--keys` into patterns, or returns the message of a usage error.
 pub fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
     let patterns = lists
         .iter()
         .flat_map(|list| user_input::split_list(list))
         .collect::<Vec<_>>();
-    match patterns.iter().find(|pattern| !is_valid_pattern(pattern)) {
+    match secrets::first_invalid(&patterns, is_valid_key_name) {
         Some(pattern) => Err(format!(
             "{} is neither a key name nor the start of one followed by '*'",
             quote(pattern)

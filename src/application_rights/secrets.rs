@@ -14,7 +14,7 @@ pub fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {
         .map(|pattern| pattern.trim_start_matches('/'))
         .collect::<Vec<_>>();
 
-    match patterns.iter().find(|pattern| !is_valid_pattern(pattern)) {
+    match first_invalid(&patterns, |path| SecretPath::parse(path).is_ok()) {
         Some(pattern) => Err(format!(
             "{} is neither MOUNT/PATH nor MOUNT/ and the start of paths followed by '*'",
             quote(pattern)
@@ -24,13 +24,19 @@ pub fn patterns(lists: &[String]) -> Result<Vec<&str>, String> {
     }
 }
 
-fn is_valid_pattern(pattern: &str) -> bool {
-    match pattern.strip_suffix('*') {
-        // Validate a prefix by completing it to a path with an arbitrary letter, because a prefix
-        // may end with a slash.
-        Some(start) => SecretPath::parse(&format!("{start}x")).is_ok(),
-        None => SecretPath::parse(pattern).is_ok(),
-    }
+/// Returns the first of `patterns` that is neither a valid name, nor the start of one followed by
+/// `*`.
+pub(crate) fn first_invalid<'a>(
+    patterns: &[&'a str],
+    is_name: fn(&str) -> bool,
+) -> Option<&'a str> {
+    let is_valid = |pattern: &str| match pattern.strip_suffix('*') {
+        // Complete a prefix to a name with an arbitrary letter, because a prefix may be empty, or
+        // end with a character that a whole name can't end with.
+        Some(start) => is_name(&format!("{start}x")),
+        None => is_name(pattern),
+    };
+    patterns.iter().copied().find(|pattern| !is_valid(pattern))
 }
 
 /// Returns the rules that allow everything on the secrets that match `patterns`.
