@@ -20,7 +20,7 @@ impl<'a> DigestReader<'a> {
     pub fn open(path: &'a Path) -> Result<Self, FileError> {
         Ok(Self {
             path,
-            file: File::open(path).map_err(files::failed("open", path))?,
+            file: files::open_regular(path).map_err(files::failed("open", path))?,
             digest: Sha256::new(),
         })
     }

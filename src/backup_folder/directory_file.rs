@@ -78,7 +78,7 @@ impl Newest {
     /// Finds the file in a local `folder`.
     pub fn in_folder(folder: &Path, cluster: &str) -> Result<Option<Self>, FileError> {
         let names = Folder::read(folder)?.others;
-        let read = |name: &str| files::read(&folder.join(name)).ok();
+        let read = |name: &str| files::read_regular(&folder.join(name));
         Ok(Self::among(names.iter().map(String::as_str), cluster, read))
     }
 }

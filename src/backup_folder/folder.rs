@@ -17,7 +17,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use jiff::civil::DateTime;
@@ -338,9 +338,7 @@ pub fn cluster_id_in(path: &Path) -> Option<String> {
 
 /// Returns the header of the snapshot at `path`, or `None` unless that is a regular file with one.
 pub fn header_of(path: &Path) -> Option<SnapshotHeader> {
-    // Check the type before opening the path, because reading a pipe could block or consume it.
-    path.metadata().ok().filter(fs::Metadata::is_file)?;
-    SnapshotHeader::read(&mut File::open(path).ok()?).ok()
+    SnapshotHeader::read(&mut files::open_regular(path).ok()?).ok()
 }
 
 /// Returns `path`, or the newest snapshot in it if it is a folder. `-` means standard input.

@@ -4,7 +4,7 @@
 //! pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
+use std::io::{self, BufReader, ErrorKind};
 use std::path::Path;
 
 use keswick_base::os::files::{self, FileError};
@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::digest::DigestReader;
+
+/// Size of the largest index, which has space for about a million files.
+const INDEX_BYTES_MAX: u64 = 256 << 20;
 
 /// What the job has recorded about the files of one cluster.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -88,18 +91,30 @@ impl Index {
         warn: impl FnOnce(String),
     ) -> Result<Self, FileError> {
         let path = folder.join(Self::name(cluster));
-        let content = match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
-            result => result.map_err(files::failed("read", &path))?,
-        };
+        match Self::parse(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+                ) =>
+            {
+                warn(format!(
+                    "'{}' is damaged, and is ignored: {error}",
+                    path.display()
+                ));
+                Ok(Self::default())
+            }
+            result => result.map_err(files::failed("read", &path)),
+        }
+    }
 
-        Ok(serde_json::from_slice(&content).unwrap_or_else(|error| {
-            warn(format!(
-                "'{}' is damaged, and is ignored: {error}",
-                path.display()
-            ));
-            Self::default()
-        }))
+    fn parse(path: &Path) -> io::Result<Self> {
+        let file = files::open_regular(path)?;
+        if file.metadata()?.len() > INDEX_BYTES_MAX {
+            return Err(io::Error::new(ErrorKind::InvalidData, "file is too large"));
+        }
+        Ok(serde_json::from_reader(BufReader::new(file))?)
     }
 }
 
@@ -114,4 +129,44 @@ pub fn certificate_digests(file: &Path) -> BTreeSet<String> {
         .filter(|certificate| has_keswick_issuer(certificate))
         .map(|certificate| hex::encode(Sha256::digest(&certificate)))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+
+    /// Reads the index that `create` has put at its path, and returns the warning.
+    fn warning_for(create: impl FnOnce(&Path)) -> String {
+        let folder = tempfile::tempdir().expect("a folder");
+        create(&folder.path().join(Index::name("a")));
+
+        let mut warning = String::new();
+        let index = Index::read(folder.path(), "a", |text| warning = text).expect("an index");
+        assert!(index == Index::default());
+        warning
+    }
+
+    #[test]
+    fn an_index_is_damaged_unless_it_is_a_regular_file_of_a_bounded_size() {
+        assert_eq!(warning_for(|_| ()), "");
+        let cut_off = warning_for(|path| fs::write(path, "{").expect("written"));
+        assert!(
+            cut_off.contains("is damaged, and is ignored: EOF"),
+            "{cut_off}"
+        );
+
+        let folder = warning_for(|path| fs::create_dir(path).expect("created"));
+        assert!(
+            folder.ends_with("is ignored: not a regular file"),
+            "{folder}"
+        );
+
+        let large = warning_for(|path| {
+            let file = File::create(path).expect("created");
+            file.set_len(INDEX_BYTES_MAX + 1).expect("extended");
+        });
+        assert!(large.ends_with("is ignored: file is too large"), "{large}");
+    }
 }

@@ -41,7 +41,7 @@ fn records(folder: &Folder, cluster: &str) -> Vec<(i64, PathBuf)> {
 /// names are checked because they end up in suggested commands, and any user with write access to
 /// the folder can have changed them.
 fn read(path: &Path) -> Option<UnsavedNames> {
-    let names: UnsavedNames = serde_json::from_slice(files::read(path).ok()?.expose()).ok()?;
+    let names: UnsavedNames = serde_json::from_slice(files::read_regular(path)?.expose()).ok()?;
     let is_valid = names.admins.iter().all(|name| is_valid_name(name))
         && names
             .essential_keys

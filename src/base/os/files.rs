@@ -61,6 +61,27 @@ pub fn read(path: &Path) -> Result<SecretBytes, FileError> {
     read_bounded(file).map_err(failed("read", path))
 }
 
+/// Opens the file at `path` if it is a regular one. Use it for a file that was found in a folder,
+/// because a named pipe there would block for ever.
+///
+/// # Errors
+///
+/// [`io::ErrorKind::InvalidData`] for anything else, or why the file cannot be opened.
+pub fn open_regular(path: &Path) -> io::Result<File> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "not a regular file",
+        ));
+    }
+    File::open(path)
+}
+
+/// Reads the file at `path` like [`read`]. Returns `None` unless it is a readable regular file.
+pub fn read_regular(path: &Path) -> Option<SecretBytes> {
+    open_regular(path).and_then(read_bounded).ok()
+}
+
 /// Reads the file at `path` like [`read`], or standard input if `path` is `-`.
 ///
 /// # Errors
