@@ -74,6 +74,18 @@ const CIPHERTEXT_FAULTS: VersionedFaults = VersionedFaults {
     invalid_base64: "invalid ciphertext: could not decode base64",
 };
 
+/// Maximum number of items in a batch, and the error message for more.
+#[derive(Clone, Copy)]
+struct BatchLimit {
+    items: usize,
+    fault: &'static str,
+}
+
+const BATCH_LIMIT: BatchLimit = BatchLimit {
+    items: TRANSIT_BATCH_ITEMS_MAX,
+    fault: "batch_input has more than 10000 items",
+};
+
 /// Request body of a cryptographic operation. As in Vault, fields that a route doesn't know are
 /// ignored.
 #[derive(Default)]
@@ -90,13 +102,13 @@ pub struct TransitRequest {
     pub bits: Option<weak::Unsigned>,
     /// Key version to encrypt with, not yet validated.
     pub key_version: Option<weak::Unsigned>,
-    /// Items of `batch_input`. If there are too many, only one more than the limit is kept, which
-    /// lets the caller detect the excess.
+    /// Items of `batch_input`.
     pub batch: Option<Vec<BatchItem>>,
     /// HTTP status for a batch in which only some items fail, not yet validated.
     pub partial_failure_status: Option<weak::Unsigned>,
     /// Error message for the first invalid field, if any.
     pub fault: Option<&'static str>,
+    has_too_many_items: bool,
 }
 
 /// Parses the request body of a cryptographic operation. An empty body counts as an empty object.
@@ -105,15 +117,48 @@ pub struct TransitRequest {
 ///
 /// [`InvalidBody`] if the body is not a JSON object, or has a field of the wrong type.
 pub fn parse_crypto_request(body: &[u8]) -> Result<TransitRequest, InvalidBody> {
-    if body.is_empty() {
-        return Ok(TransitRequest::default());
+    parse_with_batch(body, |request| request)
+}
+
+/// Parses a request whose batch is in its `data`. Too many items end the parsing, and become the
+/// fault of the request. An empty body counts as an empty object.
+fn parse_with_batch<'de, T: Members<'de> + Default>(
+    body: &'de [u8],
+    data: fn(&T) -> &TransitRequest,
+) -> Result<T, InvalidBody> {
+    let mut request = T::default();
+    let is_valid = body.is_empty() || object::parse_into(body, &mut request).is_ok();
+    if !is_valid && !data(&request).has_too_many_items {
+        return Err(InvalidBody);
     }
-    let request: TransitRequest = object::parse(body).map_err(|_| InvalidBody)?;
-    request.check_references(body)?;
+
+    data(&request).check_references(body)?;
     Ok(request)
 }
 
 impl TransitRequest {
+    /// Reads the value of `batch_input`, whose objects `to_item` converts. Fails at the first
+    /// object that exceeds `limit`.
+    fn read_batch<'de, T: Members<'de> + Default, A: MapAccess<'de>>(
+        &mut self,
+        map: &mut A,
+        limit: BatchLimit,
+        mut to_item: impl FnMut(T) -> BatchItem,
+    ) -> Result<(), A::Error> {
+        let mut items = Vec::new();
+        let result = object::each_object(map, |object| {
+            items.push(to_item(object));
+            items.len() <= limit.items
+        });
+
+        if items.len() > limit.items {
+            self.has_too_many_items = true;
+            self.fault = Some(limit.fault);
+        }
+        self.batch = result?.then_some(items);
+        Ok(())
+    }
+
     /// Rejects a batch whose response would be much larger than the request `body`.
     ///
     /// Each item of a batch can have a `reference`, a free text that the response repeats. The
@@ -188,7 +233,7 @@ impl TransitRequest {
 impl<'de> Members<'de> for TransitRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
-            self.batch = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
+            self.read_batch(map, BATCH_LIMIT, |item| item)?;
         } else if is_field(name, "partial_failure_response_code") {
             self.partial_failure_status = map.next_value()?;
         } else {

@@ -1,7 +1,6 @@
 //! Serves Vault transit requests with `batch_input`, which have one result for each item.
 
 use keswick_access::audit::Detail;
-use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_crypto::signing::SignatureError;
 use keswick_keys::{KeyError, offload_if_large};
 use keswick_keystore::StoreError;
@@ -103,10 +102,6 @@ fn take_items(body: &mut TransitRequest) -> Result<Vec<BatchItem>, ApiError> {
 
     match body.batch.take().unwrap_or_default() {
         items if items.is_empty() => Err(invalid_request("missing batch input to process")),
-        items if items.len() > TRANSIT_BATCH_ITEMS_MAX => {
-            let text = format!("batch_input has more than {TRANSIT_BATCH_ITEMS_MAX} items");
-            Err(ApiError::Unusable(text.into()))
-        }
         items => Ok(items),
     }
 }

@@ -22,9 +22,6 @@ use crate::message::incoming::{Body, parameter};
 use crate::message::reply::Reply;
 use crate::request::routed_request::RoutedRequest;
 
-/// Maximum number of items in a batch. With RSA-4096, they take several seconds.
-const BATCH_ITEMS_MAX: usize = 1000;
-
 /// Handles `sign`, and `verify` with a signature, as `call` selects.
 pub(super) async fn sign_or_verify(
     api: &Api,
@@ -68,9 +65,6 @@ pub(super) async fn sign_or_verify(
         None => Ok(data_reply(
             request,
             &json!({ "valid": verify(api, request, data, options).await? }),
-        )),
-        Some(items) if items.len() > BATCH_ITEMS_MAX => Err(ApiError::Unusable(
-            format!("batch_input has more than {BATCH_ITEMS_MAX} items").into(),
         )),
         Some(_) => {
             let run = async |item| {

@@ -10,7 +10,6 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::marker::PhantomData;
 
 use crate::secret::SecretBytes;
 use crate::text::base64;
@@ -70,16 +69,19 @@ pub fn nullable_text<'de, A: MapAccess<'de>>(
     map.next_value_seed(NullableText)
 }
 
-/// Reads the next value of `map` as an array of objects, or `None` for `null`. Skips the objects
-/// after the first `limit`.
-pub fn objects<'de, T: Members<'de> + Default, A: MapAccess<'de>>(
+/// Reads the next value of `map` as an array of objects, and passes each to `accept`. Returns
+/// `false` for `null`. Fails without reading further as soon as `accept` returns `false`.
+pub fn each_object<'de, T: Members<'de> + Default, A: MapAccess<'de>>(
     map: &mut A,
-    limit: usize,
-) -> Result<Option<Vec<T>>, A::Error> {
-    map.next_value_seed(Objects {
-        limit,
-        item_type: PhantomData,
-    })
+    mut accept: impl FnMut(T) -> bool,
+) -> Result<bool, A::Error> {
+    map.next_value_seed(Objects(&mut accept))
+}
+
+impl<'de, T: Members<'de>> Members<'de> for &mut T {
+    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+        T::read(self, name, map)
+    }
 }
 
 /// Deserializes bytes, for use with `deserialize_with`.
@@ -121,39 +123,35 @@ impl<'de, T: Members<'de>> DeserializeSeed<'de> for ObjectVisitor<T> {
     }
 }
 
-/// Deserializes an array of objects or `null`, and keeps at most `limit` objects.
-struct Objects<T> {
-    limit: usize,
-    item_type: PhantomData<T>,
-}
+/// Deserializes an array of objects or `null`, see [`each_object`].
+struct Objects<'a, T>(&'a mut dyn FnMut(T) -> bool);
 
-impl<'de, T: Members<'de> + Default> DeserializeSeed<'de> for Objects<T> {
-    type Value = Option<Vec<T>>;
+impl<'de, T: Members<'de> + Default> DeserializeSeed<'de> for Objects<'_, T> {
+    type Value = bool;
 
-    fn deserialize<D: serde::Deserializer<'de>>(self, array: D) -> Result<Self::Value, D::Error> {
+    fn deserialize<D: serde::Deserializer<'de>>(self, array: D) -> Result<bool, D::Error> {
         array.deserialize_any(self)
     }
 }
 
-impl<'de, T: Members<'de> + Default> Visitor<'de> for Objects<T> {
-    type Value = Option<Vec<T>>;
+impl<'de, T: Members<'de> + Default> Visitor<'de> for Objects<'_, T> {
+    type Value = bool;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an array of objects, or null")
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-        Ok(None)
+    fn visit_unit<E: Error>(self) -> Result<bool, E> {
+        Ok(false)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
-        let mut objects = Vec::new();
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<bool, A::Error> {
         while let Some(object) = array.next_element_seed(ObjectVisitor(T::default()))? {
-            if objects.len() < self.limit {
-                objects.push(object);
+            if !(self.0)(object) {
+                return Err(Error::custom("too many objects"));
             }
         }
-        Ok(Some(objects))
+        Ok(true)
     }
 }
 

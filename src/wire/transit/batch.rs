@@ -183,18 +183,34 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::transit::parse_crypto_request;
+    use crate::transit::{parse_crypto_request, parse_digest_request, parse_signing_request};
 
     #[test]
-    fn the_number_of_stored_items_is_limited_and_batches_do_not_nest() {
+    fn parsing_stops_at_the_first_item_above_the_limit() {
+        let message = |limit| format!("batch_input has more than {limit} items");
+        // The text ends in the middle of the array, which a parser must not get to see.
+        let body = |items| format!(r#"{{"batch_input":[{}"#, "{},".repeat(items));
+        let too_long = body(TRANSIT_BATCH_ITEMS_MAX + 1);
+
+        let request = parse_crypto_request(too_long.as_bytes()).expect("a request");
+        assert_eq!(request.fault, Some(&*message(TRANSIT_BATCH_ITEMS_MAX)));
+        let request = parse_digest_request(too_long.as_bytes()).expect("a request");
+        assert_eq!(request.data.fault, Some(&*message(TRANSIT_BATCH_ITEMS_MAX)));
+        let request = parse_signing_request(body(1001).as_bytes()).expect("a request");
+        assert_eq!(request.data.fault, Some(&*message(1000)));
+
+        assert!(parse_crypto_request(body(TRANSIT_BATCH_ITEMS_MAX).as_bytes()).is_err());
+    }
+
+    #[test]
+    fn the_largest_batch_is_accepted_and_batches_do_not_nest() {
         let item = json!({ "batch_input": [{}], "reference": "r" });
-        let body = json!({ "batch_input": vec![item; 2 * TRANSIT_BATCH_ITEMS_MAX] }).to_string();
+        let body = json!({ "batch_input": vec![item; TRANSIT_BATCH_ITEMS_MAX] }).to_string();
         let items = parse_crypto_request(body.as_bytes())
             .expect("a request")
             .batch
             .expect("a batch");
-        // The parser keeps one extra item, so that its caller can detect an oversized batch.
-        assert_eq!(items.len(), TRANSIT_BATCH_ITEMS_MAX + 1);
+        assert_eq!(items.len(), TRANSIT_BATCH_ITEMS_MAX);
         assert!(items[0].request.batch.is_none());
         assert_eq!(items[0].reference, "r");
     }

@@ -5,11 +5,12 @@
 
 use std::fmt::{Display, Write as _};
 
-use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_base::text::json_object::{self as object, Members, is_field};
 use serde::de::MapAccess;
 
-use super::{BatchItem, TransitRequest, VersionedFaults, encode_envelope};
+use super::{
+    BATCH_LIMIT, BatchItem, TransitRequest, VersionedFaults, encode_envelope, parse_with_batch,
+};
 use crate::request::InvalidBody;
 
 /// Error messages for a malformed HMAC.
@@ -52,12 +53,7 @@ pub struct DigestRequest {
 ///
 /// [`InvalidBody`] if the body is not a JSON object, or has a field of the wrong type.
 pub fn parse_digest_request(body: &[u8]) -> Result<DigestRequest, InvalidBody> {
-    if body.is_empty() {
-        return Ok(DigestRequest::default());
-    }
-    let request: DigestRequest = object::parse(body).map_err(|_| InvalidBody)?;
-    request.data.check_references(body)?;
-    Ok(request)
+    parse_with_batch(body, |request: &DigestRequest| &request.data)
 }
 
 impl DigestRequest {
@@ -79,10 +75,8 @@ impl DigestRequest {
 impl<'de> Members<'de> for DigestRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
-            // Keep one item more than allowed, so that the caller can detect the excess.
-            let items = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
-            self.data.batch =
-                items.map(|items| items.into_iter().map(|DigestItem(item)| item).collect());
+            self.data
+                .read_batch(map, BATCH_LIMIT, |DigestItem(item)| item)?;
         } else if is_field(name, "algorithm") || is_field(name, "hash_algorithm") {
             if let Some(algorithm) = read_short_text(map)? {
                 self.set_algorithm(algorithm);

@@ -17,10 +17,17 @@ use serde_json::value::RawValue;
 
 use super::digest::read_short_text;
 use super::{
-    BatchItem, PREFIX, TransitRequest, VersionedFaults, encode_envelope, parse_versioned, weak,
+    BatchItem, BatchLimit, PREFIX, TransitRequest, VersionedFaults, encode_envelope,
+    parse_versioned, parse_with_batch, weak,
 };
 use crate::request::InvalidBody;
 use crate::signing::SignatureRequest;
+
+/// With RSA-4096, the items of the largest batch take several seconds.
+const BATCH_LIMIT: BatchLimit = BatchLimit {
+    items: 1000,
+    fault: "batch_input has more than 1000 items",
+};
 
 /// Error messages for a malformed signature.
 const SIGNATURE_FAULTS: VersionedFaults = VersionedFaults {
@@ -50,22 +57,17 @@ pub struct SigningRequest {
 ///
 /// [`InvalidBody`] if the body is not a JSON object, or has a field of the wrong type.
 pub fn parse_signing_request(body: &[u8]) -> Result<SigningRequest, InvalidBody> {
-    if body.is_empty() {
-        return Ok(SigningRequest::default());
-    }
-    let request: SigningRequest = object::parse(body).map_err(|_| InvalidBody)?;
-    request.data.check_references(body)?;
-    Ok(request)
+    parse_with_batch(body, |request: &SigningRequest| &request.data)
 }
 
 impl<'de> Members<'de> for SigningRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
-            // Keep one item more than allowed, so that the caller can detect the excess.
-            let items: Option<Vec<SigningItem>> =
-                object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
-            self.has_hmac |= items.iter().flatten().any(|item| item.has_hmac);
-            self.data.batch = items.map(|items| items.into_iter().map(|item| item.item).collect());
+            self.data
+                .read_batch(map, BATCH_LIMIT, |item: SigningItem| {
+                    self.has_hmac |= item.has_hmac;
+                    item.item
+                })?;
         } else if is_field(name, "hash_algorithm") {
             self.options.hash_algorithm = read_option(map)?;
         } else if is_field(name, "algorithm") {
@@ -197,19 +199,25 @@ pub struct VerifiedFields {
     pub has_hmac: bool,
 }
 
-/// Finds out what `body` asks to verify, without decoding it. An invalid body asks for nothing.
+/// Finds out what `body` asks to verify, without decoding it. Of an invalid body, only the part
+/// before the error counts.
 pub fn parse_verified_fields(body: &[u8]) -> VerifiedFields {
-    object::parse(body).unwrap_or_default()
+    let mut fields = VerifiedFields::default();
+    // Ignore the error: the route that these fields select reports it.
+    let _ = object::parse_into(body, &mut fields);
+    fields
 }
 
 impl<'de> Members<'de> for VerifiedFields {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "batch_input") {
-            let items: Option<Vec<Self>> = object::objects(map, TRANSIT_BATCH_ITEMS_MAX)?;
-            for item in items.unwrap_or_default() {
+            let mut count = 0;
+            object::each_object(map, |item: Self| {
                 self.has_signature |= item.has_signature;
                 self.has_hmac |= item.has_hmac;
-            }
+                count += 1;
+                count <= TRANSIT_BATCH_ITEMS_MAX
+            })?;
         } else if is_field(name, "signature") {
             self.has_signature |= !object::raw_text(map)?.is_empty();
         } else if is_field(name, "hmac") {
