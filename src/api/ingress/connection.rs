@@ -7,8 +7,7 @@ use std::time::Duration;
 use keswick_access::{AuthenticationError, Peer};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
-use keswick_crypto::tls::certificate::{identity_of, is_ca};
-use keswick_crypto::tls::expiry::next_expiry;
+use keswick_crypto::tls::parsed_chain::ParsedChain;
 use rustls::pki_types::CertificateDer;
 
 use super::tls::TlsState;
@@ -30,6 +29,7 @@ impl ClientChain {
     /// handshake `began` at that time.
     pub(super) fn new(
         certificates: &[CertificateDer<'static>],
+        parsed: &ParsedChain<'_>,
         tls: &TlsState,
         began: Timestamp,
     ) -> Self {
@@ -37,7 +37,7 @@ impl ClientChain {
             certificates: certificates.to_vec(),
             ..Self::default()
         };
-        chain.record_acceptance(tls, began);
+        chain.record_acceptance(parsed, tls, began);
         chain
     }
 
@@ -65,7 +65,7 @@ impl ClientChain {
         let began = Timestamp::now();
         let is_accepted = tls.accepts(&self.certificates);
         if is_accepted {
-            self.record_acceptance(tls, began);
+            self.record_acceptance(&ParsedChain::new(&self.certificates), tls, began);
         }
         is_accepted
     }
@@ -79,10 +79,10 @@ impl ClientChain {
 
     /// Records that `tls` has accepted the certificates, in a verification that `began` at that
     /// time.
-    fn record_acceptance(&self, tls: &TlsState, began: Timestamp) {
+    fn record_acceptance(&self, parsed: &ParsedChain<'_>, tls: &TlsState, began: Timestamp) {
         self.accepted_in.set(tls.generation);
         self.accepted_until.set(if tls.verifies_clients() {
-            next_expiry(&self.certificates, began.seconds)
+            parsed.next_expiry(began.seconds)
         } else {
             None
         });
@@ -91,10 +91,10 @@ impl ClientChain {
 
 /// Creates a `Peer` from a connection's remote address and certificate chain. The peer's own
 /// certificate comes first.
-pub(super) fn peer(address: Option<SocketAddr>, certificates: &[CertificateDer<'_>]) -> Peer {
+pub(super) fn peer(address: Option<SocketAddr>, chain: &ParsedChain<'_>) -> Peer {
     Peer {
         ip: address.map(|address| canonical(address.ip())),
-        identity: identity(certificates),
+        identity: identity(chain),
     }
 }
 
@@ -105,19 +105,14 @@ fn canonical(ip: IpAddr) -> IpAddr {
 
 /// Returns the identity of the end-entity certificate. TLS only proves possession of the first
 /// certificate's key, so the rest of the chain never determines the identity.
-fn identity(certificates: &[CertificateDer<'_>]) -> Result<Identity, AuthenticationError> {
-    let Some((end_entity, others)) = certificates.split_first() else {
-        return Err(AuthenticationError::NoCertificate);
-    };
-
-    // An unparsable certificate counts as a client certificate, not as a CA.
-    let is_ca = |certificate: &CertificateDer<'_>| is_ca(certificate).unwrap_or(false);
-    if is_ca(end_entity) {
+fn identity(chain: &ParsedChain<'_>) -> Result<Identity, AuthenticationError> {
+    let mut are_cas = chain.are_cas();
+    if are_cas.next() == Some(true) {
         return Err(AuthenticationError::CaCertificate);
     }
-    if others.iter().any(|certificate| !is_ca(certificate)) {
+    if !are_cas.all(|is_ca| is_ca) {
         return Err(AuthenticationError::SeveralCertificates);
     }
 
-    identity_of(end_entity).map_err(|_| AuthenticationError::NoCertificate)
+    chain.identity().ok_or(AuthenticationError::NoCertificate)
 }

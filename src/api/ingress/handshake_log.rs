@@ -3,14 +3,16 @@
 //! expire.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use keswick_access::{ClientProblem, KeyPart, Peer};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::truncate;
-use keswick_crypto::tls::certificate::{identity_of, subject_of, validity};
-use keswick_crypto::tls::expiry::{Expiry, SUBJECT_BYTES_MAX};
+use keswick_crypto::tls::certificate::{identity_of, subject_of};
+use keswick_crypto::tls::expiry::SUBJECT_BYTES_MAX;
+use keswick_crypto::tls::parsed_chain::ParsedChain;
 use keswick_wire::diagnosis::ClientProblemKind;
 use rustls::pki_types::CertificateDer;
 
@@ -64,8 +66,13 @@ pub(super) fn report_failure(
 }
 
 /// Reports if a client with rights was accepted with an expired `certificate`.
-pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &CertificateDer<'_>) {
-    let (Ok(identity), Ok(valid)) = (&peer.identity, validity(certificate)) else {
+pub(super) fn report_if_expired(
+    api: &Api,
+    peer: &Peer,
+    certificate: &CertificateDer<'_>,
+    valid: RangeInclusive<i64>,
+) {
+    let Ok(identity) = &peer.identity else {
         return;
     };
     let end = *valid.end();
@@ -109,7 +116,7 @@ pub(super) fn certificate_to_watch<'a>(
     api: &Api,
     tls: &TlsState,
     peer: &'a Peer,
-    chain: &[CertificateDer<'_>],
+    chain: ParsedChain<'_>,
 ) -> Option<(&'a Identity, Presented)> {
     if !tls.verifies_clients() {
         return None;
@@ -120,7 +127,7 @@ pub(super) fn certificate_to_watch<'a>(
     if !is_proxy && !api.authorizer.is_known_identity(identity) {
         return None;
     }
-    let expiry = Expiry::of_chain(chain)?;
+    let expiry = chain.into_expiry()?;
 
     Some((
         identity,

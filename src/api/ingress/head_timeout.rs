@@ -77,6 +77,8 @@ mod tests {
     use std::future::poll_fn;
     use std::task::Poll;
 
+    use keswick_crypto::tls::parsed_chain::ParsedChain;
+
     use super::*;
     use crate::ingress::connection::{ClientChain, peer};
 
@@ -97,7 +99,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_head_times_out_even_without_a_check_since_the_previous_head() {
         for is_checked_between in [false, true] {
-            let connection = Connection::new(peer(None, &[]), ClientChain::default());
+            let connection =
+                Connection::new(peer(None, &ParsedChain::new(&[])), ClientChain::default());
             let mut timer = RequestHeadTimer::default();
 
             // The first head arrives and becomes a request, which ends at once.

@@ -327,6 +327,8 @@ impl Headers for HttpRequest {
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
+    use keswick_crypto::tls::parsed_chain::ParsedChain;
+
     use super::*;
     use crate::ingress::connection::{ClientChain, peer};
     use crate::{Reply, StreamAborted, StreamBody};
@@ -344,7 +346,10 @@ mod tests {
                 body_is_finished: true,
                 reservation: None,
             };
-            let connection = Rc::new(Connection::new(peer(None, &[]), ClientChain::default()));
+            let connection = Rc::new(Connection::new(
+                peer(None, &ParsedChain::new(&[])),
+                ClientChain::default(),
+            ));
             let response = to_response(handled, &connection, /* is_draining */ true);
             std::future::ready(Ok::<_, actix_web::Error>(response))
         }));

@@ -18,6 +18,7 @@ use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_crypto::tls::error_text::cause_text;
+use keswick_crypto::tls::parsed_chain::ParsedChain;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
 use keswick_wire::message_texts::TLS_ALERT_PREFIX;
 use rustls::ServerConfig;
@@ -234,18 +235,20 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
     let is_http1 = session.alpn_protocol() != Some(b"h2");
-    let chain = ClientChain::new(certificates, &tls, began);
-    let peer = peer(address, certificates);
+    let parsed = ParsedChain::new(certificates);
+    let chain = ClientChain::new(certificates, &parsed, &tls, began);
+    let peer = peer(address, &parsed);
 
     if !tls.verifies_clients()
         && let Some(certificate) = certificates.first()
+        && let Some(validity) = parsed.validity()
     {
-        handshake_log::report_if_expired(api, &peer, certificate);
+        handshake_log::report_if_expired(api, &peer, certificate, validity);
     }
 
     // Record the certificate for expiry warnings. The guard marks it as in use until the connection
     // ends.
-    let _certificate_guard = handshake_log::certificate_to_watch(api, &tls, &peer, certificates)
+    let _certificate_guard = handshake_log::certificate_to_watch(api, &tls, &peer, parsed)
         .map(|(identity, presented)| api.client_certificates.record(identity, presented));
 
     let connection = Rc::new(Connection::new(peer, chain));

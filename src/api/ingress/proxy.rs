@@ -9,6 +9,7 @@ use std::str::FromStr;
 use keswick_access::{AuthenticationError, Peer};
 use keswick_base::text::base64;
 use keswick_crypto::tls::certificate::identity_of;
+use keswick_crypto::tls::parsed_chain::ParsedChain;
 use keswick_crypto::tls::pem;
 use percent_encoding::percent_decode;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -56,10 +57,11 @@ pub(super) fn forwarded_peer(
             .map_err(|_| ApiError::UntrustedForwardedCertificate)?;
     }
 
-    let mut client = peer(/* address */ None, std::slice::from_ref(&certificate));
+    let chain = ParsedChain::new(std::slice::from_ref(&certificate));
+    let mut client = peer(/* address */ None, &chain);
 
     // Record the certificate, so that the operator is warned before it expires.
-    if let Some((identity, presented)) = certificate_to_watch(api, tls, &client, &[certificate]) {
+    if let Some((identity, presented)) = certificate_to_watch(api, tls, &client, chain) {
         api.client_certificates
             .record_forwarded(identity, presented);
     }

@@ -186,8 +186,12 @@ pub fn not_after(der: &CertificateDer<'_>) -> Result<i64, CertificateError> {
 pub fn validity(der: &CertificateDer<'_>) -> Result<RangeInclusive<i64>, CertificateError> {
     let (_, certificate) =
         X509Certificate::from_der(der).map_err(|_| CertificateError::Malformed)?;
+    Ok(validity_of(&certificate))
+}
+
+pub(super) fn validity_of(certificate: &X509Certificate<'_>) -> RangeInclusive<i64> {
     let validity = certificate.validity();
-    Ok(validity.not_before.timestamp()..=validity.not_after.timestamp())
+    validity.not_before.timestamp()..=validity.not_after.timestamp()
 }
 
 /// Builds a subject that has only a common name, encoded as PrintableString if possible.
@@ -254,9 +258,12 @@ pub fn subject_of(certificate_der: &[u8]) -> Result<String, CertificateError> {
 ///
 /// [`CertificateError`] if the certificate or that extension is malformed.
 pub fn is_ca(certificate_der: &[u8]) -> Result<bool, CertificateError> {
+    is_parsed_ca(&parse(certificate_der)?)
+}
+
+pub(super) fn is_parsed_ca(certificate: &X509Certificate<'_>) -> Result<bool, CertificateError> {
     const NAME: &str = "BasicConstraints";
-    let certificate = parse(certificate_der)?;
-    match extension(&certificate, &OID_X509_EXT_BASIC_CONSTRAINTS, NAME)? {
+    match extension(certificate, &OID_X509_EXT_BASIC_CONSTRAINTS, NAME)? {
         None => Ok(false),
         Some(ParsedExtension::BasicConstraints(constraints)) => Ok(constraints.ca),
         Some(_) => Err(CertificateError::InvalidExtension(NAME)),

@@ -92,7 +92,11 @@ impl Expiry {
 
     /// Returns the certificate of `chain` that is due first, or `None` if none can be parsed.
     pub fn of_chain(chain: &[CertificateDer<'_>]) -> Option<Self> {
-        first_due(latest_of_each_key(parse_all(chain)))
+        Self::of_parsed_chain(parse_all(chain))
+    }
+
+    pub(super) fn of_parsed_chain(chain: Vec<X509Certificate<'_>>) -> Option<Self> {
+        first_due(latest_of_each_key(chain))
     }
 
     /// Returns the issuer in a server's `chain` that is due first, or `None` without issuers. A
@@ -135,16 +139,6 @@ impl Expiry {
             .partition(|expiry| expiry.at >= now);
         first_due(valid).or_else(|| expired.into_iter().max_by_key(|expiry| expiry.at))
     }
-}
-
-/// Returns the Unix time at which the next certificate of `chain` expires, from `now` on. Returns
-/// `None` if all have expired.
-pub fn next_expiry(chain: &[CertificateDer<'_>], now: i64) -> Option<i64> {
-    parse_all(chain)
-        .iter()
-        .map(not_after)
-        .filter(|expiry| *expiry >= now)
-        .min()
 }
 
 fn not_after(certificate: &X509Certificate<'_>) -> i64 {

@@ -6,6 +6,7 @@ pub mod certificate_key;
 pub mod chain;
 pub mod error_text;
 pub mod expiry;
+pub mod parsed_chain;
 pub mod pem;
 pub mod server_verifier;
 pub mod signatures;

@@ -66,7 +66,8 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let Some(TrustedIssuers { webpki, fallback }) = &self.issuers else {
-            return spki(end_entity).map(|_| ClientCertVerified::assertion());
+            // The check of the handshake's signature rejects a malformed certificate.
+            return Ok(ClientCertVerified::assertion());
         };
 
         let result = webpki
