@@ -7,6 +7,8 @@
 //! aliases first. The marker of a page is `alias/NAME` if it begins with a stored alias, and the
 //! key's name if it begins with an implicit one.
 
+use std::collections::BTreeMap;
+
 use keswick_base::clock::Timestamp;
 use keswick_base::name::has_dots;
 use keswick_crypto::signing::SigningKeyType;
@@ -14,6 +16,7 @@ use keswick_keys::{Describe, KeyError, List, Permission};
 use keswick_keystore::Freshness;
 use keswick_wire::aws_kms::AwsRequest;
 use keswick_wire::key::{KeyDescription, KeyState};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::arn::{ALIAS_PREFIX, ArnScope, key_arn};
@@ -28,6 +31,26 @@ use crate::request::routed_request::RoutedRequest;
 
 /// Default number of items per page of a listing.
 const LIST_PAGE: usize = 100;
+
+/// An item of `ListKeys`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListedKey {
+    key_id: String,
+    key_arn: String,
+}
+
+/// An item of `ListAliases`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListedAlias {
+    alias_name: String,
+    alias_arn: String,
+    creation_date: i64,
+    last_updated_date: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target_key_id: Option<String>,
+}
 
 /// Maximum number of rotations per page of `ListKeyRotations`.
 const ROTATIONS_PAGE_MAX: usize = 1000;
@@ -183,7 +206,7 @@ fn list_rotations(
 
     Ok(page(
         "Rotations",
-        rotations,
+        &rotations,
         versions.next().map(|version| version.version.to_string()),
     ))
 }
@@ -220,7 +243,7 @@ async fn list_aliases_of_key(
         .map(|(_, alias)| alias)
         .collect::<Vec<_>>();
     let next_marker = aliases.next().map(|(marker, _)| marker);
-    Ok(page("Aliases", items, next_marker))
+    Ok(page("Aliases", &items, next_marker))
 }
 
 /// Returns the time `hours` from now, in seconds since 1970.
@@ -239,10 +262,11 @@ pub(super) async fn list_keys(
     let (names, next) = key_names(api, Permission::of(&request.common)?, page_size(body)).await?;
     let api = api.clone();
     listing_reply(names.len(), move || {
-        let keys = names
-            .iter()
-            .map(|name| json!({ "KeyId": name, "KeyArn": key_arn(&api, None, name) }));
-        page("Keys", keys.collect(), next)
+        let keys = names.into_iter().map(|name| ListedKey {
+            key_arn: key_arn(&api, None, &name),
+            key_id: name,
+        });
+        page("Keys", &Vec::from_iter(keys), next)
     })
     .await
 }
@@ -269,7 +293,7 @@ pub(super) async fn list_aliases(
         for (name, target) in stored {
             if items.len() == limit {
                 let next_marker = format!("{ALIAS_PREFIX}{name}");
-                return Ok(page("Aliases", items, Some(next_marker)));
+                return Ok(page("Aliases", &items, Some(next_marker)));
             }
 
             // Omit the target if it was removed and its name now belongs to a different key.
@@ -286,7 +310,7 @@ pub(super) async fn list_aliases(
         tokio::task::consume_budget().await;
     }
 
-    listing_reply(items.len(), move || page("Aliases", items, next)).await
+    listing_reply(items.len(), move || page("Aliases", &items, next)).await
 }
 
 fn page_size(body: &AwsRequest) -> usize {
@@ -309,12 +333,22 @@ async fn key_names(
 }
 
 /// Returns one page of a listing, with `items` in `field`. `next` is the marker of the next page.
-fn page(field: &str, items: Vec<Value>, next: Option<String>) -> Reply {
-    let mut page = json!({ field: items, "Truncated": next.is_some() });
-    if let Some(next) = next {
-        page["NextMarker"] = next.into();
+fn page<T: Serialize>(field: &str, items: &[T], next: Option<String>) -> Reply {
+    #[derive(Serialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Page<'a, T> {
+        #[serde(flatten)]
+        items: BTreeMap<&'a str, &'a [T]>,
+        truncated: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        next_marker: Option<String>,
     }
-    json(&page)
+
+    json(&Page {
+        items: BTreeMap::from([(field, items)]),
+        truncated: next.is_some(),
+        next_marker: next,
+    })
 }
 
 /// Describes the alias `alias/NAME` that the key `name` has implicitly. Returns `None` if a stored
@@ -323,7 +357,7 @@ async fn implicit_alias(
     api: &Api,
     name: &str,
     scope: ArnScope<'_>,
-) -> Result<Option<Value>, ApiError> {
+) -> Result<Option<ListedAlias>, ApiError> {
     if has_dots(name) {
         return Ok(None);
     }
@@ -339,20 +373,17 @@ async fn implicit_alias(
 /// The dates of an alias are not stored, so both are the creation time of its key. They are 0
 /// unless this node's state has that time, because a listing must not read each key from a
 /// keystore.
-fn alias(api: &Api, name: &str, target_key_id: Option<&str>, scope: ArnScope<'_>) -> Value {
+fn alias(api: &Api, name: &str, target_key_id: Option<&str>, scope: ArnScope<'_>) -> ListedAlias {
     let date = target_key_id
         .and_then(|key| api.cluster.as_ref()?.key_created_at(key))
         .map_or(0, |time| time.seconds);
-    let mut alias = json!({
-        "AliasName": format!("{ALIAS_PREFIX}{name}"),
-        "AliasArn": scope.alias(name),
-        "CreationDate": date,
-        "LastUpdatedDate": date,
-    });
-    if let Some(key_id) = target_key_id {
-        alias["TargetKeyId"] = key_id.into();
+    ListedAlias {
+        alias_name: [ALIAS_PREFIX, name].concat(),
+        alias_arn: scope.alias(name),
+        creation_date: date,
+        last_updated_date: date,
+        target_key_id: target_key_id.map(str::to_owned),
     }
-    alias
 }
 
 /// Returns a key policy that leaves all decisions to the policies of the identities, as this server

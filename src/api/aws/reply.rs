@@ -6,8 +6,9 @@ use keswick_wire::aws_kms::AwsCryptoResponse;
 
 use crate::message::reply::Reply;
 
-pub(super) fn json(body: &serde_json::Value) -> Reply {
-    aws_json_reply(Bytes::from(body.to_string()))
+pub(super) fn json(body: &impl serde::Serialize) -> Reply {
+    // Serializing fails only for a map whose keys are not strings, which no response has.
+    aws_json_reply(Bytes::from(serde_json::to_vec(body).unwrap_or_default()))
 }
 
 pub(super) fn key_result_reply(response: &AwsCryptoResponse<'_>) -> Reply {

@@ -18,8 +18,8 @@ use crate::root_key::records::KEY_KIND;
 use crate::root_key::seals::SealError;
 
 /// Largest listing that runs in the calling task, because moving it to a blocking thread would cost
-/// more. The server's own lookups stay below this size.
-const INLINE_LISTING_MAX: usize = 32;
+/// more. The server's own lookups and the usual page of AWS KMS stay below this size.
+const INLINE_LISTING_MAX: usize = 128;
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Reads a key from this node's local state, decrypting it with `open`. If the key is missing
