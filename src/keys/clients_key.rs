@@ -12,8 +12,8 @@ use keswick_base::name::KeyName;
 use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use keswick_crypto::versioned_key::VersionedKey;
-use keswick_keystore::StoreError;
 use keswick_keystore::kes::KesStore;
+use keswick_keystore::{Freshness, StoreError};
 
 use crate::cache::LoadError;
 use crate::error::KeyError;
@@ -96,11 +96,9 @@ impl Keys {
                 Ok(description) => return self.check_creator(&description.created_by, client),
                 Err(error) => error,
             },
-            None => match self.cache.load(name).await {
-                Ok(key) if matches!(key.key(), AnyKey::Encryption(key) if key.is_clients_key()) => {
-                    return Err(KeyError::ClientsKey);
-                }
-                Ok(_) | Err(LoadError::NotFound) => return Ok(()),
+            None => match self.is_clients_key(name).await {
+                Ok(true) => return Err(KeyError::ClientsKey),
+                Ok(false) | Err(LoadError::NotFound) => return Ok(()),
                 Err(error) => error.into(),
             },
         };
@@ -110,6 +108,14 @@ impl Keys {
             KeyError::Store(_, error) if is_transient(&error) => Err(KeyError::Store(call, error)),
             _ => Ok(()),
         }
+    }
+
+    async fn is_clients_key(&self, name: KeyName<'_>) -> Result<bool, LoadError> {
+        let is_it = |key: &AnyKey| matches!(key, AnyKey::Encryption(key) if key.is_clients_key());
+        Ok(match self.first_version(name, Freshness::Local).await? {
+            Some(key) => is_it(&key),
+            None => is_it(self.cache.load(name).await?.key()),
+        })
     }
 
     /// Checks that `client` may describe a key whose creator is `created_by`.

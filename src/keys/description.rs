@@ -8,12 +8,13 @@ use std::cmp::Ordering;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::{KeyName, OwnedKeyName};
-use keswick_crypto::any_key::{AnyVersion, VersionSummary};
+use keswick_crypto::any_key::{AnyKey, AnyVersion, VersionSummary};
 use keswick_crypto::key_version::DecodeError;
 use keswick_crypto::signing::{SigningKeyType, SigningKeyVersion};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
+use keswick_keystore::{Extension, Freshness, StoreError};
 use keswick_state_machine::KeyAttributes;
 use keswick_wire::key::{KeyDescription, KeyLastUse, KeyState, KeyVersionDescription};
 use keswick_wire::signing::VersionPublicKey;
@@ -211,6 +212,11 @@ impl Keys {
     ///
     /// [`KeyError`] if the keystore fails.
     pub async fn is_signing_key(&self, name: KeyName<'_>) -> Result<Option<bool>, KeyError> {
+        let first = self.first_version(name, Freshness::Confirmed).await;
+        if let Some(key) = first.map_err(|error| KeyError::store(StoreCall::Get, error))? {
+            return Ok(Some(matches!(key, AnyKey::Signing(_))));
+        }
+
         match self.describe_latest(name).await {
             Err(error) if error.is_not_found() && self.is_versioned_cluster() => {
                 let removed_keys = self.first_page_of_removed_keys(name.as_str()).await?;
@@ -219,6 +225,21 @@ impl Keys {
             Err(error) if error.is_not_found() => Ok(None),
             key => Ok(key?.map(|key| SigningKeyType::parse(&key.algorithm).is_some())),
         }
+    }
+
+    /// Returns the key `name` with only its first version, so that the time doesn't depend on the
+    /// number of versions. Returns `None` if the caller must read the whole key.
+    pub(crate) async fn first_version(
+        &self,
+        name: KeyName<'_>,
+        freshness: Freshness,
+    ) -> Result<Option<AnyKey>, StoreError> {
+        let store = self.gateway().store();
+        let Extension::Versioned(store) = store.extension() else {
+            return Ok(None);
+        };
+        let key = store.get_first(name, freshness).await?;
+        Ok(key.and_then(|key| key.decode_any().ok()))
     }
 
     /// Describes a key with all its versions, bypassing the cache. Returns `None` if this is an

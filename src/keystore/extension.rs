@@ -60,6 +60,20 @@ pub trait VersionedStore: KeyStore {
     /// Any error of [`KeyStore::get`].
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey>;
 
+    /// Reads only the first version of the key `name`, which has its type and its creator. Returns
+    /// `None` if the caller needs [`Self::get_all`] for those, as for a key with added keys.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] if the cluster has to confirm the result, and has no quorum.
+    fn get_first<'a>(
+        &'a self,
+        _name: KeyName<'a>,
+        _freshness: Freshness,
+    ) -> StoreFuture<'a, Option<StoredKey>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Waits until this node has all acknowledged changes, and returns the index of the last log
     /// entry that it has applied. No key changes while that index stays the same. Returns `None`
     /// instead of a future if keys can also change without a log entry.

@@ -428,6 +428,22 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         })
     }
 
+    fn get_first<'a>(
+        &'a self,
+        name: KeyName<'a>,
+        freshness: Freshness,
+    ) -> StoreFuture<'a, Option<StoredKey>> {
+        let name = name.as_str();
+        Box::pin(self.read_state(freshness, move |state| {
+            let has_added_keys = state
+                .added_keys(name, state.key(name)?.request_id)
+                .next()
+                .is_some();
+            let value = self.open_first_version(state, name).ok()??;
+            (!has_added_keys).then(|| StoredKey::from(value))
+        }))
+    }
+
     fn catch_up(&self) -> Option<StoreFuture<'_, u64>> {
         Some(Box::pin(async {
             self.raft.read_barrier().await.map_err(unavailable)?;

@@ -108,3 +108,19 @@ async fn concurrent_rotations_create_distinct_versions() {
     let versions = later_versions(&get_all_versions(&store, "key").await);
     assert_eq!(versions[1..], rotated);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_version_can_be_read_without_the_later_ones() {
+    let root = tempfile::tempdir().expect("a directory");
+    let store = SingleNodeCluster::open(root.path());
+    store
+        .create(name("a"), value("one"))
+        .await
+        .expect("created");
+    rotate(&store, "a", "two").await;
+
+    let first = |key| store.store.get_first(name(key), Freshness::Local);
+    let key = first("a").await.expect("read").expect("a key");
+    assert_eq!((key.value.expose(), key.later.len()), (&b"one"[..], 0));
+    assert!(first("b").await.expect("read").is_none());
+}
