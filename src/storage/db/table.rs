@@ -21,6 +21,9 @@ use crate::db::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
 use crate::error::DbError;
 use crate::limits::{DB_ATOMIC_BATCH_BYTES, DB_VALUE_BYTES_MAX};
 
+/// Size of the length before the user's key.
+const KEY_HEADER_BYTES: usize = 2;
+
 /// Size of the header before the content of each part.
 const PART_HEADER_BYTES: usize = 2;
 
@@ -241,18 +244,23 @@ impl Scan {
             return Ok(None);
         };
 
-        let (stored, part) = part?;
+        let (mut stored, mut part) = part?;
         let (key, number) = parse_key(&self.table, &stored)?;
         if number != expected {
             let what = "the parts of a value are out of order";
             return Err(corruption_error(&self.table, what));
         }
 
-        let (count, content) = parse_part(&self.table, &part)?;
+        let (count, _) = parse_part(&self.table, &part)?;
+
+        // Cut off the headers in place, which saves two allocations for each value.
+        stored.truncate(KEY_HEADER_BYTES + key.len());
+        stored.drain(..KEY_HEADER_BYTES);
+        part.drain(..PART_HEADER_BYTES);
         Ok(Some(Part {
-            key: key.to_vec(),
+            key: stored,
             count,
-            content: content.to_vec(),
+            content: part,
         }))
     }
 }

@@ -7,7 +7,7 @@
 //! state to the next generation, which then becomes active.
 
 use std::ops::RangeInclusive;
-use std::sync::mpsc::{self, SyncSender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 
 use keswick_state_machine::codec::CodecError;
 use keswick_state_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
@@ -15,7 +15,6 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use crate::db::Tables;
-use crate::db::engine::KeyValuePair;
 use crate::db::table::{Batch, Table};
 use crate::error::DbError;
 use crate::executor::beside;
@@ -82,14 +81,12 @@ pub(crate) fn read(tables: &Tables) -> Result<StoredState, DbError> {
     let generation = get(&tables.meta, GENERATION, "the generation of the state")?.unwrap_or(0);
     let table = tables.state(generation)?;
 
-    // Decoding the records takes as long as reading them, so a second thread does it.
+    // Checking and decoding the records takes as long as reading them, so a second thread does it.
     let (sender, receiver) = mpsc::sync_channel(DECODING_QUEUE_LENGTH);
-    let (scan_result, state) = beside(
-        || send_records(&table, sender),
-        || decode_records(receiver.into_iter().flatten()),
-    )
-    .map_err(DbError::io("decode the state"))?;
-    let (position, tally) = scan_result?;
+    let (position, (tally, state)) =
+        beside(|| send_records(&table, sender), || decode_records(receiver))
+            .map_err(DbError::io("decode the state"))?;
+    let position = position?;
 
     let is_complete = tally == position.tally;
     let expected = position.tally;
@@ -109,17 +106,19 @@ pub(crate) fn read(tables: &Tables) -> Result<StoredState, DbError> {
     )))
 }
 
-/// Sends the records of `table` in groups. Returns the stored position, and the checksum of the
-/// records.
-fn send_records(
-    table: &Table,
-    sender: SyncSender<Vec<KeyValuePair>>,
-) -> Result<(Position, StateChecksum), DbError> {
+/// Records in one buffer, because the allocator is slow to free many values of another thread.
+#[derive(Default)]
+struct RecordGroup {
+    /// The ID and the value of each record.
+    bytes: Vec<u8>,
+    lengths: Vec<(usize, usize)>,
+}
+
+/// Sends the records of `table` in groups, and returns the stored position.
+fn send_records(table: &Table, sender: SyncSender<RecordGroup>) -> Result<Position, DbError> {
     let mut position = Position::default();
-    let mut tally = StateChecksum::default();
-    let mut group = Vec::new();
-    let mut group_bytes = 0;
-    // Ignore the error: the receiver stops at an undecodable record, and reports that.
+    let mut group = RecordGroup::default();
+    // Ignore the error: the receiver has panicked, which the caller repeats.
     let send = |group| _ = sender.send(group);
 
     for stored in table.scan_all() {
@@ -130,25 +129,36 @@ fn send_records(
             continue;
         }
 
-        tally.add(&id, &value);
-        group_bytes += id.len() + value.len();
-        group.push((id, value));
-        if group_bytes >= DECODING_GROUP_BYTES {
-            group_bytes = 0;
+        if group.bytes.len() + id.len() + value.len() > DECODING_GROUP_BYTES {
             send(std::mem::take(&mut group));
+            group.bytes.reserve(DECODING_GROUP_BYTES);
         }
+        group.bytes.extend_from_slice(&id);
+        group.bytes.extend_from_slice(&value);
+        group.lengths.push((id.len(), value.len()));
     }
 
     send(group);
-    Ok((position, tally))
+    Ok(position)
 }
 
-fn decode_records(records: impl Iterator<Item = KeyValuePair>) -> Result<State, CodecError> {
+/// Returns the checksum of all records, and their state or the first error in decoding them.
+fn decode_records(groups: Receiver<RecordGroup>) -> (StateChecksum, Result<State, CodecError>) {
+    let mut tally = StateChecksum::default();
     let mut state = State::default();
-    for (id, value) in records {
-        state.load(&id, &value)?;
+    let mut result = Ok(());
+    for group in groups {
+        let mut rest = group.bytes.as_slice();
+        for (id_length, value_length) in group.lengths {
+            let (id, value);
+            (id, rest) = rest.split_at(id_length);
+            (value, rest) = rest.split_at(value_length);
+
+            tally.add(id, value);
+            result = result.and_then(|()| state.load(id, value).map(drop));
+        }
     }
-    Ok(state)
+    (tally, result.map(|()| state))
 }
 
 impl StoredState {
