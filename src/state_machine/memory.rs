@@ -97,11 +97,26 @@ impl State {
         // snapshot, a second copy is made before the first one is freed.
         let authorizer_bytes = 2 * policies.memory_bytes() + identities.memory_bytes();
 
-        // The removal or restore of a key copies its attributes, while a snapshot may hold the
-        // former ones. Ciphertexts are shared instead.
+        // An edit copies all attributes of its key, while a snapshot may hold the former ones.
         let copied_bytes = attributes.memory_bytes();
 
         (record_bytes.iter().sum::<usize>() + use_bytes + authorizer_bytes + copied_bytes) as u64
+    }
+
+    /// Returns the total memory of the records of a snapshot that were replaced or removed in this
+    /// process. Its increase is the most that an earlier copy of the state keeps from being freed.
+    pub fn released_bytes(&self) -> u64 {
+        let maps = [
+            self.policies.released_bytes,
+            self.identities.released_bytes,
+            self.keys.released_bytes,
+            self.versions.released_bytes,
+            self.settings.released_bytes,
+            self.deleted.released_bytes,
+            self.removed_versions.released_bytes,
+            self.attributes.released_bytes,
+        ];
+        maps.into_iter().fold(0, usize::wrapping_add) as u64
     }
 }
 

@@ -52,6 +52,8 @@ impl<T: HeapSize> HeapSize for Vec<T> {
 pub(crate) struct Map<T> {
     records: RedBlackTreeMapSync<String, T>,
     memory_bytes: usize,
+    /// Total memory of all records that were replaced or removed.
+    pub(crate) released_bytes: usize,
     /// Identifies the last change. Maps of this process with the same revision are equal.
     pub(crate) revision: u64,
 }
@@ -74,6 +76,7 @@ impl<T> Default for Map<T> {
         Self {
             records: RedBlackTreeMapSync::default(),
             memory_bytes: 0,
+            released_bytes: 0,
             revision: 0,
         }
     }
@@ -90,7 +93,7 @@ impl<T> Deref for Map<T> {
 impl<T: HeapSize> Map<T> {
     /// Adds or replaces the record `name`.
     pub(crate) fn insert_mut(&mut self, name: String, record: T) {
-        self.memory_bytes -= self.memory_bytes_of(&name);
+        self.release(&name);
         self.memory_bytes += entry_bytes::<T>(name.len()) + record.heap_bytes();
         self.revision = next_revision();
         self.records.insert_mut(name, record);
@@ -98,7 +101,7 @@ impl<T: HeapSize> Map<T> {
 
     /// Removes the record `name`, and returns whether it existed.
     pub(crate) fn remove_mut(&mut self, name: &str) -> bool {
-        self.memory_bytes -= self.memory_bytes_of(name);
+        self.release(name);
         self.revision = next_revision();
         self.records.remove_mut(name)
     }
@@ -118,11 +121,13 @@ impl<T: HeapSize> Map<T> {
         }
     }
 
-    fn memory_bytes_of(&self, name: &str) -> usize {
-        let record = self.records.get(name);
-        record.map_or(0, |record| {
-            entry_bytes::<T>(name.len()) + record.heap_bytes()
-        })
+    /// Accounts for the record `name`, if it exists, before it is replaced or removed.
+    fn release(&mut self, name: &str) {
+        if let Some(record) = self.records.get(name) {
+            let bytes = entry_bytes::<T>(name.len()) + record.heap_bytes();
+            self.memory_bytes -= bytes;
+            self.released_bytes = self.released_bytes.wrapping_add(bytes);
+        }
     }
 }
 

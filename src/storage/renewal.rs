@@ -24,7 +24,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use keswick_base::disk_budget::DiskUse;
-use keswick_state_machine::RootKeyInfo;
+use keswick_state_machine::{RecordId, RootKeyInfo, State};
 use tokio::time::Instant;
 
 use crate::clean_mark::{LastCleanupRecord, OldRecordLocation, write as write_mark};
@@ -39,7 +39,7 @@ use crate::hooks::Step;
 use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::{PURGED, VOTE, entries_after, get, parse_entry};
 use crate::repair::working_copy::{REPLACED_DIR, check_exchange, remove_leftover};
-use crate::state::applied::AppliedState;
+use crate::state::applied::{AppliedState, EncodedChange};
 use crate::state::checksum::StateChecksum;
 use crate::state::table::{change_record, new_database_bytes, position, put_position};
 use crate::state::writer::LastWrittenStateInfo;
@@ -49,6 +49,10 @@ use crate::types::{LogId, next_index};
 /// Maximum log size to copy into the new database while writes are blocked. Copying this much takes
 /// a fraction of a second.
 const RENEWAL_LOG_BYTES_MAX: usize = 16 << 20;
+
+/// How often the recorded changes are copied before the swap. Each round leaves fewer of them for
+/// the time in which writes are blocked.
+const CATCH_UP_ROUNDS: usize = 4;
 
 /// An error from renewing (rewriting) the database. The old database is unchanged, except after a
 /// storage failure.
@@ -297,8 +301,12 @@ impl Renewal {
             return Ok(Preparation::SnapshotTooOld(self));
         }
 
-        // Copy the state changes that were recorded so far.
-        self.copy = self.copy.write(self.changes.take())?;
+        // Copy the changes that were recorded so far, and then those that have arrived meanwhile.
+        for _ in 0..CATCH_UP_ROUNDS {
+            let changes = self.changes.take();
+            let state = self.storage.state_writer.last_written().applied.state;
+            self.copy = self.copy.write(current_values(changes, &state))?;
+        }
         Ok(Preparation::Ready(self))
     }
 
@@ -438,11 +446,11 @@ impl StateCopy {
             tally: StateChecksum::default(),
         };
 
-        let mut records = Changes::new();
+        let mut records = Vec::new();
         let mut bytes = 0;
         for (id, value) in applied.state.records() {
             bytes += value.len();
-            records.insert(id.to_bytes(), Some(value));
+            records.push((id.to_bytes(), Some(value)));
             if bytes >= DB_BATCH_BYTES {
                 let started = Instant::now();
                 copy = copy.write(std::mem::take(&mut records))?;
@@ -465,18 +473,19 @@ impl StateCopy {
         Ok(copy)
     }
 
-    /// Writes a batch of records and syncs it. One large fsync at the end would stall the Raft
-    /// log's fsyncs.
+    /// Writes `records` in batches, and syncs each. One large fsync at the end would stall the Raft
+    /// log's fsyncs, and until then sled would queue its writes in memory.
     ///
     /// The write is not atomic, because that would block all other writes. An incomplete copy is
     /// discarded anyway.
-    fn write(mut self, records: Changes) -> Result<Self, DbError> {
+    fn write(mut self, records: impl IntoIterator<Item = EncodedChange>) -> Result<Self, DbError> {
         let table = self.db.tables().state(self.generation)?;
         let mut batch = Batch::default();
         for (id, value) in records {
             change_record(&mut batch, &table, &mut self.tally, &id, value.as_deref())?;
             if batch.bytes() >= DB_BATCH_BYTES {
                 table.apply_non_atomically(std::mem::take(&mut batch))?;
+                self.db.barrier()?;
             }
         }
         table.apply_non_atomically(batch)?;
@@ -504,7 +513,7 @@ impl StateCopy {
 
     /// Writes the remaining data, closes the database and returns its directory.
     fn complete(self, remaining: RemainingData) -> Result<PathBuf, DbError> {
-        let copy = self.write(remaining.changes)?;
+        let copy = self.write(current_values(remaining.changes, &remaining.applied.state))?;
         let generation = copy.generation;
         let tally = copy.tally;
         let last = remaining.log.last().map(|(index, _)| index.clone());
@@ -526,6 +535,14 @@ impl StateCopy {
             Err(incomplete_copy_error())
         }
     }
+}
+
+/// Returns the changed records with the values that they have in `state`, one at a time.
+fn current_values(changes: Changes, state: &State) -> impl Iterator<Item = EncodedChange> {
+    changes.into_iter().map(|id| {
+        let value = RecordId::parse(&id).and_then(|id| state.record(&id));
+        (id, value)
+    })
 }
 
 /// Checks the last applied log ID and the last log key of the new database after the swap, because

@@ -61,7 +61,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     };
 
     block_on(async {
-        let node = recover(config, args.data.as_deref(), recovery)
+        let node = Box::pin(recover(config, args.data.as_deref(), recovery))
             .await
             .map_err(|error| Failure::Refused(error.to_string()))?;
 

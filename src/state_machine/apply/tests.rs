@@ -96,6 +96,7 @@ proptest! {
             let (_, changes) = state.apply(&command(batch));
             let ids: Vec<_> = changes.iter().map(|change| change.id.clone()).collect();
             prop_assert!(ids.is_sorted_by(|a, b| a < b), "one change per record: {:?}", ids);
+            prop_assert!(changes.iter().all(|change| state.record(&change.id) == change.value));
             replay(&mut disk, changes);
             let records = state.records().map(|(id, value)| (id.to_bytes(), value));
             prop_assert!(records.eq(disk.clone()));

@@ -280,10 +280,7 @@ impl Batch<'_> {
 
         let id = record.request_id;
         self.put(name, record)?;
-        if let Some(attributes) = attributes {
-            // Attributes have the same record name for a current key as for a removed key.
-            self.put(&removed_id(name, id), attributes)?;
-        }
+        self.put_attributes(name, id, attributes)?;
 
         for (number, version) in versions {
             self.put(&version_id(name, number), version)?;
@@ -300,15 +297,29 @@ impl Batch<'_> {
         let id = removed.key.id();
         let (deleted, versions, attributes) = removed.into_records();
         self.put(&removed_id(name, id), deleted)?;
-        if let Some(attributes) = attributes {
-            self.put(&removed_id(name, id), attributes)?;
-        }
+        self.put_attributes(name, id, attributes)?;
 
         for (number, version) in versions {
             let record_name = removed_version_id(name, id, number);
             self.put(&record_name, RemovedVersion(version))?;
         }
         Ok(())
+    }
+
+    /// Stores the `attributes` of the key `id`, unless it has them already. A removal or a restore
+    /// thus leaves their record in place, and still shares it with a snapshot in progress.
+    fn put_attributes(
+        &mut self,
+        name: &str,
+        id: RequestId,
+        attributes: Option<KeyAttributes>,
+    ) -> Result<(), Rejection> {
+        match attributes {
+            Some(new) if self.state.attributes(name, id) != Some(&new) => {
+                self.put(&removed_id(name, id), new)
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -46,6 +46,30 @@ impl State {
             .chain(records_of(&self.admins))
     }
 
+    /// Returns the record `id` in its stored encoding, or `None` if there is no such record.
+    pub fn record(&self, id: &RecordId) -> Option<Vec<u8>> {
+        let name = id.name.as_str();
+        let record = match id.kind {
+            RecordKind::Header => self.has_header().then(|| self.header.encode()),
+            RecordKind::Policy => self.policies.get(name).map(codec::encode),
+            RecordKind::Identity => self.identities.get(name).map(codec::encode),
+            RecordKind::Key => self.keys.get(name).map(codec::encode),
+            RecordKind::ClaimRecord => self.claims.get(name).map(codec::encode),
+            RecordKind::Answer => self.answers.get(name).map(codec::encode),
+            RecordKind::Version => self.versions.get(name).map(codec::encode),
+            RecordKind::Settings => self.settings.get(name).map(codec::encode),
+            RecordKind::Use => self.uses.get(name).map(codec::encode),
+            RecordKind::Deleted => self.deleted.get(name).map(codec::encode),
+            RecordKind::Member => self.members.get(name).map(codec::encode),
+            RecordKind::Essential => self.essential.get(name).map(codec::encode),
+            RecordKind::Admin => self.admins.get(name).map(codec::encode),
+            RecordKind::Sites => self.sites.get(name).map(codec::encode),
+            RecordKind::Attributes => self.attributes.get(name).map(codec::encode),
+            RecordKind::RemovedVersion => self.removed_versions.get(name).map(codec::encode),
+        };
+        record.map(expect_encoded)
+    }
+
     /// Returns whether the header is stored as a record. The default header is not, so an empty
     /// state has no records.
     pub(crate) fn has_header(&self) -> bool {

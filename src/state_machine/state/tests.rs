@@ -103,3 +103,47 @@ fn the_content_digest_covers_only_restored_records() {
     assert_eq!(state.content_digest(), without_b.content_digest());
     assert_ne!(state.digest(), without_b.digest());
 }
+
+#[test]
+fn a_removal_and_a_restore_leave_the_attributes_in_place() {
+    let mut state = with_keys(&["a"]);
+    let (name, key) = (|| "a".to_owned(), 10);
+    let edit = crate::KeyEdit {
+        description: Some("x".repeat(1000)),
+        ..crate::KeyEdit::default()
+    };
+    let raise = Op::RaiseLevel {
+        level: crate::level::supported(),
+    };
+    let edit = Op::EditKey {
+        name: name(),
+        key,
+        edit,
+    };
+    state.apply(&command(&[proposal(20, raise), proposal(21, edit)]));
+    let before = state.clone();
+    let shared = before.attributes("a", key).expect("attributes");
+
+    let remove = Op::RemoveKey {
+        name: name(),
+        deleted_at: Timestamp::ZERO,
+        hours: 1,
+    };
+    let restore = Op::RestoreKey { name: name(), key };
+    for (request_id, op, exists) in [(22, remove, false), (23, restore, true)] {
+        let (_, changes) = state.apply(&command(&[proposal(request_id, op)]));
+        assert_eq!(state.key("a").is_some(), exists);
+        assert!(std::ptr::eq(
+            state.attributes("a", key).expect("attributes"),
+            shared
+        ));
+        assert!(
+            changes
+                .iter()
+                .all(|change| state.record(&change.id) == change.value)
+        );
+    }
+
+    let released = state.released_bytes() - before.released_bytes();
+    assert!((1..1000).contains(&released), "{released}");
+}

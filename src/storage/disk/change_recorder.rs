@@ -1,12 +1,13 @@
-//! Records changes to the stored state while it is being copied into a new database.
+//! Records which records of the stored state change while it is being copied into a new database.
+//! It keeps no values, because they could take as much memory as the whole state.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Encoded records by ID. `None` marks a removed record.
-pub(crate) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+/// Encoded IDs of records that were written or removed.
+pub(crate) type Changes = BTreeSet<Vec<u8>>;
 
 /// Records changes to the stored state while a subscriber (`ChangeSubscription`) exists. Shared by
 /// all clones.
@@ -23,10 +24,10 @@ impl ChangeRecorder {
         ChangeSubscription(self.clone())
     }
 
-    /// Remembers the new value of a database record. Does nothing if there is no subscriber.
-    pub(crate) fn record_change(&self, id: &[u8], value: Option<&[u8]>) {
+    /// Remembers that the record `id` has changed. Does nothing if there is no subscriber.
+    pub(crate) fn record_change(&self, id: &[u8]) {
         if let Some(changes) = &mut *self.lock_changes() {
-            changes.insert(id.to_vec(), value.map(<[u8]>::to_vec));
+            changes.insert(id.to_vec());
         }
     }
 
@@ -36,7 +37,7 @@ impl ChangeRecorder {
 }
 
 impl ChangeSubscription {
-    /// Returns the newest value of each record that has changed since the last call.
+    /// Returns the records that have changed since the last call.
     pub(crate) fn take(&self) -> Changes {
         let mut changes = self.0.lock_changes();
         changes.as_mut().map(std::mem::take).unwrap_or_default()
@@ -56,16 +57,16 @@ mod tests {
     #[test]
     fn changes_are_recorded_only_while_there_is_a_subscriber() {
         let changes = ChangeRecorder::default();
-        changes.record_change(b"a", Some(b"0"));
+        changes.record_change(b"a");
         let subscription = changes.subscribe();
-        changes.record_change(b"a", Some(b"1"));
-        changes.record_change(b"b", Some(b"1"));
-        changes.record_change(b"a", None);
-        let expected = [(b"a".to_vec(), None), (b"b".to_vec(), Some(b"1".to_vec()))];
+        changes.record_change(b"a");
+        changes.record_change(b"b");
+        changes.record_change(b"a");
+        let expected = [b"a".to_vec(), b"b".to_vec()];
         assert_eq!(subscription.take(), Changes::from(expected));
         assert_eq!(subscription.take(), Changes::new());
         drop(subscription);
-        changes.record_change(b"a", Some(b"2"));
+        changes.record_change(b"a");
         assert!(changes.lock_changes().is_none());
     }
 }

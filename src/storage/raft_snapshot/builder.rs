@@ -60,6 +60,8 @@ impl SnapshotBuilder {
                 ),
             }
 
+            // Release the state, which would keep replaced records in memory during the pause.
+            self.applied = Arc::default();
             let pause = exponential_backoff(FIRST_RETRY_PAUSE, failures, RETRY_PAUSE_MAX);
             tokio::time::sleep(pause).await;
             failures = failures.saturating_add(1);

@@ -28,7 +28,7 @@ use crate::disk::Disk;
 use crate::error::DbError;
 use crate::hooks::Step;
 use crate::log::table::{encode, put};
-use crate::state::applied::{AppliedState, EncodedChange, RecordChanges};
+use crate::state::applied::{AppliedState, RecordChanges};
 use crate::state::table::{GENERATION, LoadedState, store_all, store_changes};
 use crate::types::next_index;
 
@@ -230,31 +230,18 @@ impl Shared {
         let records = changes.into_records();
         let generation = store_changes(tables, old_generation, records.as_deref(), &applied)?;
 
-        // For a large change, `store_changes` has written the whole state to a new generation. A
-        // renewal notices that and starts again, so it needs no record of the changes.
-        if generation == old_generation
-            && let Some(records) = &records
-        {
-            self.record_for_renewal(records);
-        }
-
         *self.stored() = LastWrittenStateInfo {
             generation,
             applied,
         };
+
+        // Tell a renewal only now, because it takes the new values from the stored state. After a
+        // large change, it notices the new generation and starts again.
+        for (id, _) in records.iter().flatten() {
+            self.disk.change_recorder().record_change(id);
+        }
         self.disk.reached(Step::Applied);
         Ok(())
-    }
-
-    /// Records changes for a [renewal](crate::renewal::Renewal).
-    ///
-    /// Call this only after the changes are stored. Otherwise the copy could have changes beyond
-    /// its log position, and a start would apply them twice.
-    fn record_for_renewal(&self, records: &[EncodedChange]) {
-        let recorder = self.disk.change_recorder();
-        for (id, value) in records {
-            recorder.record_change(id, value.as_deref());
-        }
     }
 
     fn lock_pending(&self) -> MutexGuard<'_, Option<(RecordChanges, AppliedState)>> {
