@@ -36,8 +36,9 @@ def start_cluster(edit: str = "", section: str = "", prepare: str = "", machines
     """Changes each configuration with the sed script `edit`, appends `section`, and runs the shell script `prepare`."""
     Path("edit.sed").write_text(edit)
     Path("section.yml").write_text(section)
-    init = f"""kes init --hosts 10.77.0.1,10.77.0.2,10.77.0.3
-        for node in node1 node2 node3; do
+    machines = machines or [Machine(number) for number in (1, 2, 3)]
+    init = f"""kes init --hosts {",".join(machine.address for machine in machines)}
+        for node in {" ".join(machine.name for machine in machines)}; do
             sed -i -f <(sed s/NODE/$node/ edit.sed) kes-cluster/$node/config.yml
             cat section.yml >>kes-cluster/$node/config.yml
         done

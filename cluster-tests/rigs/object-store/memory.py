@@ -391,11 +391,12 @@ def edits(nodes: LimitedCluster) -> None:
 
 
 @contextmanager
-def limited_cluster(mebibytes: int) -> Iterator[LimitedCluster]:
-    groups = [MemoryGroup(f"node{number}", mebibytes) for number in (1, 2, 3)]
+def limited_cluster(mebibytes: int, count: int = 3, edit: str = "") -> Iterator[LimitedCluster]:
+    """Provides `count` nodes, whose configurations the sed script `edit` has changed."""
+    groups = [MemoryGroup(f"node{number + 1}", mebibytes) for number in range(count)]
     machines = [Machine(number, memory=group) for number, group in enumerate(groups, 1)]
     try:
-        yield LimitedCluster(start_cluster(section=SECTION, machines=machines))
+        yield LimitedCluster(start_cluster(edit, section=SECTION, machines=machines))
     finally:
         for machine, group in zip(machines, groups, strict=True):
             machine.node.kill()

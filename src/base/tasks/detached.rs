@@ -36,9 +36,19 @@ impl<T: Send + 'static> DetachedWork<T> {
     /// Waits until the work has the age `limit`. Returns `None` if it is still running then, and an
     /// error if its thread has failed. Must not be called again after it has returned a result.
     pub async fn result_by(&mut self, limit: Duration) -> Option<io::Result<T>> {
-        let result = timeout_at(self.started_at + limit, &mut self.result)
+        timeout_at(self.started_at + limit, self.result())
             .await
-            .ok()?;
-        Some(result.map_err(|_| io::Error::other("failed to run a thread")))
+            .ok()
+    }
+
+    /// Waits for the result like [`Self::result_by`], but without a time limit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the thread has failed.
+    pub async fn result(&mut self) -> io::Result<T> {
+        (&mut self.result)
+            .await
+            .map_err(|_| io::Error::other("failed to run a thread"))
     }
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod bucket;
 pub(crate) mod coverage;
+mod memory_watch;
 pub(crate) mod open;
 pub(crate) mod record;
 pub(crate) mod restore;

@@ -23,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use crate::root_key::availability::RootKeyAvailability;
 use crate::root_key::seals::{RecordSealer, SealError};
 use crate::snapshot::coverage::{BackupCoverage, SavedKeys};
+use crate::snapshot::memory_watch::MemoryWatch;
 use crate::snapshot::open::{OpenSnapshotError, SnapshotContents};
 
 /// Maximum number of concurrent snapshot downloads. Each one holds a point-in-time copy of the
@@ -214,7 +215,8 @@ impl SnapshotSaver {
             );
         }
 
-        Ok(stream(&self.runtime, state, sealer, random, permit))
+        let watch = MemoryWatch::start(&self.raft);
+        Ok(stream(&self.runtime, state, sealer, random, permit, watch))
     }
 }
 
@@ -251,6 +253,7 @@ fn stream(
     sealer: Arc<Sealer>,
     random: [u8; SNAPSHOT_RANDOM_BYTES],
     permit: OwnedSemaphorePermit,
+    watch: MemoryWatch,
 ) -> SnapshotStream {
     let (sender, messages) = mpsc::channel(SNAPSHOT_BUFFERED_CHUNKS);
     let sender_runtime = runtime.clone();
@@ -259,6 +262,7 @@ fn stream(
         let output = ChunkSender {
             runtime: sender_runtime,
             sender,
+            watch,
             bytes: 0,
         };
 
@@ -320,6 +324,7 @@ fn write<W: Write>(
 struct ChunkSender {
     runtime: Handle,
     sender: mpsc::Sender<SnapshotMessage>,
+    watch: MemoryWatch,
     bytes: u64,
 }
 
@@ -329,7 +334,7 @@ impl ChunkSender {
         // copy.
         let send = self.sender.send_timeout(message, SNAPSHOT_STALL_TIMEOUT);
         self.runtime
-            .block_on(send)
+            .block_on(self.watch.wait_for(send))?
             .map_err(|error| io::Error::other(error.to_string()))
     }
 }

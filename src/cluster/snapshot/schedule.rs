@@ -470,10 +470,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 path: path.clone(),
                 data: self.data.clone(),
                 node: self.node.id(),
+                watch: self.node.watch_memory(),
             }),
             SnapshotDestination::Bucket(bucket) => Arc::new(SnapshotBucket {
                 bucket: Arc::clone(bucket),
                 runtime: Handle::current(),
+                watch: self.node.watch_memory(),
             }),
         }
     }

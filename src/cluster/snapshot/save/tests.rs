@@ -1,6 +1,8 @@
 //! Tests of the snapshot stream: truncation is detected, and the writer doesn't run ahead of the
 //! reader.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use super::*;
 use crate::snapshot::open::OpenedSnapshot;
 use crate::test_samples::{cluster, record_sealer};
@@ -14,6 +16,15 @@ const KEY_BYTES: usize = 10_000;
 /// Starts to write `state` to the returned stream. The writer holds one of `permits` until it ends,
 /// so acquiring that permit waits for the writer.
 fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> SnapshotStream {
+    begin_watched(state, seals, permits, MemoryWatch::default())
+}
+
+fn begin_watched(
+    state: State,
+    seals: &RecordSealer,
+    permits: &Arc<Semaphore>,
+    watch: MemoryWatch,
+) -> SnapshotStream {
     let sealer = seals.current_sealer(&state).expect("a sealer");
     let permit = Arc::clone(permits).try_acquire_owned().expect("a permit");
     stream(
@@ -22,6 +33,7 @@ fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> Snapsh
         sealer,
         [3; SNAPSHOT_RANDOM_BYTES],
         permit,
+        watch,
     )
 }
 
@@ -82,4 +94,21 @@ async fn a_closed_channel_is_reported_as_truncation() {
     assert!(stream.next().await.is_some_and(|chunk| chunk.is_ok()));
     assert_eq!(stream.next().await, Some(Err(SnapshotTruncated)));
     assert_eq!(stream.next().await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_download_that_is_held_open_is_aborted_when_the_node_needs_the_memory() {
+    static IS_EXCEEDED: AtomicBool = AtomicBool::new(false);
+    let watch = MemoryWatch::new(|| IS_EXCEEDED.load(Ordering::SeqCst));
+    let seals = record_sealer(&[ROOT_KEY_BYTE]);
+    let permits = Arc::new(Semaphore::new(1));
+    let mut stream = begin_watched(cluster(&seals, 1000, KEY_BYTES), &seals, &permits, watch);
+    assert!(stream.next().await.is_some_and(|chunk| chunk.is_ok()));
+
+    IS_EXCEEDED.store(true, Ordering::SeqCst);
+    let mut last = None;
+    while let Some(chunk) = stream.next().await {
+        last = Some(chunk);
+    }
+    assert_eq!(last, Some(Err(SnapshotTruncated)));
 }

@@ -3,7 +3,7 @@
 //! [`crate::snapshot::bucket`] explains the state objects beside them.
 
 use std::fmt;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use keswick_crypto::at_rest::Keyring;
@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use super::storage::{FileContent, SnapshotStorage, StorageError, StoredFile, check_read_back};
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::bucket::{list_snapshots, read_object, state_object_name};
+use crate::snapshot::memory_watch::MemoryWatch;
 use crate::snapshot::open::read_selection;
 use crate::snapshot::save::write_snapshot;
 
@@ -26,11 +27,14 @@ pub(super) struct SnapshotBucket {
     /// Runtime that drives the bucket's connections. Signing the requests and encrypting the
     /// snapshot happen on the calling thread instead.
     pub(super) runtime: Handle,
+    pub(super) watch: MemoryWatch,
 }
 
 impl SnapshotBucket {
     fn run<T>(&self, request: impl Future<Output = Result<T, RemoteError>>) -> io::Result<T> {
-        self.runtime.block_on(request).map_err(io::Error::other)
+        self.runtime
+            .block_on(self.watch.wait_for(request))?
+            .map_err(io::Error::other)
     }
 
     fn mark(&self, name: &str, state: SnapshotState) -> io::Result<()> {
@@ -95,7 +99,7 @@ impl SnapshotStorage for SnapshotBucket {
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)> {
         read_object(&*self.bucket, name, &self.runtime, |input| {
-            read_selection(input, similar, selection, seals)
+            read_selection(WatchedReader(input, &self.watch), similar, selection, seals)
         })
     }
 
@@ -109,6 +113,16 @@ impl SnapshotStorage for SnapshotBucket {
         let marker = state_object_name(name, SnapshotState::Verified);
         self.run(self.bucket.delete(&marker))?;
         self.run(self.bucket.delete(name))
+    }
+}
+
+/// A download that ends when the snapshot must give up. Each of its requests has a time limit.
+struct WatchedReader<'a, R>(R, &'a MemoryWatch);
+
+impl<R: Read> Read for WatchedReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.1.check()?;
+        self.0.read(buffer)
     }
 }
 

@@ -9,8 +9,9 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use keswick_base::disk_budget::{DiskBudget, DiskUse};
 use keswick_base::os::atomic_file::sync_directory;
@@ -26,18 +27,35 @@ use keswick_wire::diagnosis::SnapshotState;
 
 use super::storage::{FileContent, SnapshotStorage, StorageError, StoredFile, check_read_back};
 use crate::root_key::seals::RecordSealer;
+use crate::snapshot::memory_watch::MemoryWatch;
 use crate::snapshot::open::read_selection;
 use crate::snapshot::save::write_snapshot;
 
-/// A directory, which several nodes may share.
+/// Size of each read of a file.
+const READ_BYTES: usize = 1 << 20;
+
+/// A directory, which several nodes may share. Its file system may hang, so each call to that goes
+/// through [`MemoryWatch::run`].
+#[derive(Clone)]
 pub(super) struct SnapshotDirectory {
     pub(super) path: PathBuf,
     /// The node's data directory.
     pub(super) data: PathBuf,
     pub(super) node: NodeId,
+    pub(super) watch: MemoryWatch,
 }
 
 impl SnapshotDirectory {
+    /// Runs `operation` with this directory and `name`, see [`MemoryWatch::run`].
+    fn run<T: Send + 'static>(
+        &self,
+        name: &str,
+        operation: impl FnOnce(Self, &str) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (directory, name) = (self.clone(), name.to_owned());
+        self.watch.run(move || operation(directory, &name))
+    }
+
     /// Writes a snapshot of `state` to the file `name`, syncs it, and checks it by reading it back.
     fn write_verified(
         &self,
@@ -45,29 +63,33 @@ impl SnapshotDirectory {
         state: &State,
         seals: &RecordSealer,
     ) -> Result<(), StorageError> {
-        let mut output = self.create(name)?;
+        let mut output = self.run(name, Self::create)?;
         write_snapshot(state, Keyring::clone(&seals.keyring()), &mut output)?;
-        output.file.sync_all()?;
+        self.watch.run(move || {
+            output.file.sync_all()?;
+            // Drop the cached pages, so that the verification reads the disk.
+            system::drop_cached_pages(&output.file, 0, None);
+            Ok(())
+        })?;
 
-        // Drop the cached pages, so that the verification reads the disk.
-        system::drop_cached_pages(&output.file, 0, None);
         let (content, _encryption) = self.open(name, state, Selection::All, seals)?;
         check_read_back(content, state)
     }
 
     /// Creates the file `name`, replacing a leftover one.
-    fn create(&self, name: &str) -> io::Result<SpaceCheckingFile> {
+    fn create(self, name: &str) -> io::Result<OpenFile> {
         image_volume::check_mounted(&self.path)?;
 
         // Ignore the error: usually there is no such file. One is left over only if an earlier
         // attempt was interrupted, for example by a crash.
-        let _ = self.remove(name);
-        let file = system::create_new(&self.path.join(name), 0o600)?;
-        Ok(SpaceCheckingFile {
-            file,
+        let path = self.path.join(name);
+        let _ = fs::remove_file(&path);
+        Ok(OpenFile {
+            file: Arc::new(system::create_new(&path, 0o600)?),
             reserve: self
                 .budget()
                 .map(|budget| budget.reserve_for(DiskUse::ScheduledSnapshot)),
+            watch: self.watch,
         })
     }
 
@@ -78,23 +100,14 @@ impl SnapshotDirectory {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path.join(from), self.path.join(to))?;
-        sync_directory(&self.path)
-    }
-}
-
-impl fmt::Display for SnapshotDirectory {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "directory '{}'", self.path.display())
-    }
-}
-
-impl SnapshotStorage for SnapshotDirectory {
-    fn path_of(&self, name: &str) -> String {
-        self.path.join(name).display().to_string()
+        let from = self.path.join(from);
+        self.run(to, |directory, to| {
+            fs::rename(from, directory.path.join(to))?;
+            sync_directory(&directory.path)
+        })
     }
 
-    fn list(&self, prefix: &str) -> io::Result<Vec<StoredFile>> {
+    fn files(self, prefix: &str) -> io::Result<Vec<StoredFile>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
@@ -118,6 +131,22 @@ impl SnapshotStorage for SnapshotDirectory {
 
         Ok(files)
     }
+}
+
+impl fmt::Display for SnapshotDirectory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "directory '{}'", self.path.display())
+    }
+}
+
+impl SnapshotStorage for SnapshotDirectory {
+    fn path_of(&self, name: &str) -> String {
+        self.path.join(name).display().to_string()
+    }
+
+    fn list(&self, prefix: &str) -> io::Result<Vec<StoredFile>> {
+        self.run(prefix, Self::files)
+    }
 
     fn add(&self, name: &str, state: &State, seals: &RecordSealer) -> Result<(), StorageError> {
         let temporary = format!(".kes-{:016x}.tmp", self.node);
@@ -136,7 +165,15 @@ impl SnapshotStorage for SnapshotDirectory {
         selection: Selection,
         seals: &RecordSealer,
     ) -> io::Result<(FileContent, ObjectEncryption)> {
-        let input = BufReader::new(File::open(self.path.join(name))?);
+        let file = self.run(name, |directory, name| {
+            File::open(directory.path.join(name))
+        })?;
+        let file = OpenFile {
+            file: Arc::new(file),
+            reserve: None,
+            watch: self.watch.clone(),
+        };
+        let input = BufReader::with_capacity(READ_BYTES, file);
         Ok((
             read_selection(input, similar, selection, seals),
             // No object store encrypts a local file, so reading it doesn't depend on this cluster.
@@ -150,13 +187,16 @@ impl SnapshotStorage for SnapshotDirectory {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path.join(name))
+        self.run(name, |directory, name| {
+            fs::remove_file(directory.path.join(name))
+        })
     }
 
     /// Returns how many bytes must be freed before a new file fits beside the node's database.
     fn missing_bytes(&self, file_bytes: u64, database_growth: u64) -> u64 {
         // Ignore the error: the next write reports it.
-        let (Some(budget), Ok(disk)) = (self.budget(), system::disk_space(&self.path)) else {
+        let measure = |this: Self, _: &str| Ok((this.budget(), system::disk_space(&this.path)?));
+        let Ok((Some(budget), disk)) = self.run("", measure) else {
             return 0;
         };
 
@@ -168,14 +208,26 @@ impl SnapshotStorage for SnapshotDirectory {
     }
 }
 
-/// A file that rejects writes which would take the space that the node's database needs.
-struct SpaceCheckingFile {
-    file: File,
+/// An open file. It rejects writes which would take the space that the node's database needs.
+struct OpenFile {
+    file: Arc<File>,
     /// Free space to leave, or `None` if the file is on another disk than the database.
     reserve: Option<u64>,
+    watch: MemoryWatch,
 }
 
-impl Write for SpaceCheckingFile {
+impl Read for OpenFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let (mut file, mut bytes) = (Arc::clone(&self.file), vec![0; buffer.len()]);
+        let (count, bytes) = self
+            .watch
+            .run(move || Ok((file.read(&mut bytes)?, bytes)))?;
+        buffer.copy_from_slice(&bytes);
+        Ok(count)
+    }
+}
+
+impl Write for OpenFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(reserve) = self.reserve
             && system::disk_space_of_file(&self.file)?.free_bytes < reserve + bytes.len() as u64
@@ -186,10 +238,46 @@ impl Write for SpaceCheckingFile {
             )));
         }
 
-        self.file.write(bytes)
+        let (mut file, bytes) = (Arc::clone(&self.file), bytes.to_vec());
+        self.watch.run(move || file.write(&bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+    use crate::test_samples::record_sealer;
+
+    #[cfg(unix)]
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_hung_operation_gives_up_when_the_node_needs_the_memory() {
+        let folder = tempfile::tempdir().expect("a folder");
+        // Opening a named pipe hangs until it has a writer.
+        let pipe = folder.path().join("file");
+        let created = std::process::Command::new("mkfifo").arg(&pipe).status();
+        assert!(created.expect("mkfifo").success());
+
+        let checks = AtomicUsize::new(0);
+        let directory = SnapshotDirectory {
+            path: folder.path().to_owned(),
+            data: folder.path().to_owned(),
+            node: 1,
+            watch: MemoryWatch::new(move || checks.fetch_add(1, Ordering::SeqCst) > 0),
+        };
+        let open = move || {
+            let seals = record_sealer(&[1]);
+            directory
+                .open("file", &State::default(), Selection::All, &seals)
+                .map(drop)
+        };
+        let result = keswick_base::tasks::task::spawn_blocking(open).await;
+        let error = result.expect("a task").expect_err("the end of the wait");
+        assert!(error.to_string().starts_with("the node needs the memory"));
     }
 }

@@ -7,6 +7,8 @@ use keswick_raft::{RaftHandle, SnapshotStatus};
 use keswick_state_machine::State;
 use keswick_storage::NodeId;
 
+use crate::snapshot::memory_watch::MemoryWatch;
+
 /// What the scheduler needs from its node.
 pub trait SnapshotNode {
     /// Returns the ID of the node.
@@ -27,6 +29,11 @@ pub trait SnapshotNode {
     /// Returns whether the disk of the data directory lacks the space that snapshots must leave.
     fn is_short_of_space(&self) -> bool {
         false
+    }
+
+    /// Starts to watch the memory for work on the current state.
+    fn watch_memory(&self) -> MemoryWatch {
+        MemoryWatch::default()
     }
 
     /// Sets what the node reports to the other members.
@@ -61,6 +68,10 @@ impl SnapshotNode for RaftHandle {
 
     fn is_short_of_space(&self) -> bool {
         !self.local().has_space_for(DiskUse::ScheduledSnapshot)
+    }
+
+    fn watch_memory(&self) -> MemoryWatch {
+        MemoryWatch::start(self)
     }
 
     fn announce(&self, status: Option<SnapshotStatus>) {

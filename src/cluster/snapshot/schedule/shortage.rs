@@ -187,6 +187,7 @@ mod tests {
     use super::super::directory::SnapshotDirectory;
     use super::super::retention::FileKind;
     use super::*;
+    use crate::snapshot::memory_watch::MemoryWatch;
     use crate::snapshot::record::BackupRecord;
     use crate::test_samples::{apply, cluster, record_sealer};
 
@@ -201,6 +202,7 @@ mod tests {
                 path: folder.path().to_owned(),
                 data: data.path().to_owned(),
                 node: 1,
+                watch: MemoryWatch::default(),
             }),
             cluster: state.cluster_id().expect("an ID"),
             retain_count: 10,

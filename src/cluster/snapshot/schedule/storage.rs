@@ -121,7 +121,13 @@ pub(super) fn inspect_in_parts<T>(
         let (content, encryption) = storage
             .open(name, current, selection, seals)
             .map_err(InspectError::NotDelivered)?;
-        let saved = content.map_err(InspectError::NotOpened)?;
+        let saved = content.map_err(|error| match error {
+            // A read that the node has abandoned says nothing about the file.
+            OpenSnapshotError::Io(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                InspectError::NotDelivered(error)
+            }
+            error => InspectError::NotOpened(error),
+        })?;
         Ok(inspect(&saved, &encryption))
     };
 
@@ -148,6 +154,7 @@ pub(super) fn check_read_back(content: FileContent, written: &State) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::snapshot::memory_watch::MemoryWatch;
     use crate::snapshot::schedule::directory::SnapshotDirectory;
     use crate::test_samples::{bootstrapped, cluster, record_sealer};
 
@@ -158,6 +165,7 @@ mod tests {
             path: folder.path().to_owned(),
             data: folder.path().to_owned(),
             node: 1,
+            watch: MemoryWatch::default(),
         };
         let seals = record_sealer(&[1]);
         // Together, these keys exceed `UNSHARED_BYTES_MIN`.
