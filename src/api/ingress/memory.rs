@@ -80,6 +80,8 @@ struct BudgetState {
     large_requests_limit: AtomicUsize,
     /// Current value of [`SMALL_REQUESTS_RESERVE`].
     small_requests_reserve: AtomicUsize,
+    /// Reserved memory up to which tiny requests are accepted.
+    tiny_requests_limit: AtomicUsize,
     waiting_bodies: Semaphore,
 }
 
@@ -117,6 +119,9 @@ impl MemoryBudget {
             reserved: AtomicUsize::new(0),
             large_requests_limit: AtomicUsize::new(LARGE_REQUESTS_LIMIT),
             small_requests_reserve: AtomicUsize::new(SMALL_REQUESTS_RESERVE),
+            tiny_requests_limit: AtomicUsize::new(
+                LARGE_REQUESTS_LIMIT + 2 * SMALL_REQUESTS_RESERVE,
+            ),
             waiting_bodies: Semaphore::new(WAITING_BODIES_MAX),
         })))
     }
@@ -129,6 +134,12 @@ impl MemoryBudget {
         self.0
             .small_requests_reserve
             .store(small, Ordering::Relaxed);
+
+        // Requests in flight may hold more than a lower limit. Keep a reserve above them.
+        let former = self.0.tiny_requests_limit.load(Ordering::Relaxed);
+        let in_use = former.min(self.0.reserved.load(Ordering::Relaxed) + small);
+        let tiny = in_use.max(large + 2 * small);
+        self.0.tiny_requests_limit.store(tiny, Ordering::Relaxed);
     }
 
     /// Reserves memory for a request whose head takes `head_bytes`. Returns `None` if the server is
@@ -157,7 +168,7 @@ impl MemoryBudget {
         let limit = match class {
             RequestClass::Large => large_limit,
             RequestClass::Small => large_limit + reserve,
-            RequestClass::TinyOfKnownClient => large_limit + 2 * reserve,
+            RequestClass::TinyOfKnownClient => self.0.tiny_requests_limit.load(Ordering::Relaxed),
         };
 
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit);
@@ -295,6 +306,19 @@ mod tests {
         );
         drop((large, of_unknown_clients, of_known_clients));
         assert_eq!(budget.0.reserved.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn object_stores_keep_their_memory_while_the_budget_shrinks() {
+        let budget = MemoryBudget::new();
+        let large = fill(budget, 1 << 20, true);
+        let nearly_full = MemoryBudgets::within(Some(1 << 30), 830 << 20);
+        budget.limit_to(&nearly_full);
+        assert!(fill(budget, 0, true).len() >= 250);
+
+        drop(large);
+        budget.limit_to(&nearly_full);
+        assert!(fill(budget, 0, true).len() * BASE_BYTES < 32 << 20);
     }
 
     #[test]
