@@ -271,8 +271,8 @@ fn outdated_member(cluster: &mut Cluster, operator: &Operator, node: usize) {
 /// Lets two leaders change the voters at the same time, in different parts of the network.
 ///
 /// The leader and a learner are cut off from the other three nodes, and the leader promotes the learner. The other
-/// nodes elect a leader, which removes the first one, while one of its voters moves to the first leader's part. Without
-/// a joint configuration, both parts would have a majority.
+/// nodes elect a leader, which removes the first one, while one of its voters moves to the first leader's part. The two
+/// parts must never both commit.
 fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     let Some(first) = cluster.leader().filter(|_| cluster.nodes.len() == 5) else {
         return;
