@@ -15,7 +15,7 @@
 //!   `ActorExitGuard` too. Up to two `audit-search` threads search the log at low priority.
 //! * `signing` threads, half as many as workers, sign and verify, and `rsa-generation` generates
 //!   RSA keys. They start at their first use, and have a low priority.
-//! * One `snapshots` thread runs while a node reads or writes its scheduled snapshots, and up to
+//! * Two `snapshots` threads run while a node reads or writes its scheduled snapshots, and up to
 //!   two more while a backup job fetches them.
 //! * One `lookup` thread runs for each host name that is being looked up, and one `folder-check`
 //!   thread for each folder that is being checked.

@@ -21,11 +21,12 @@ from flood import Call
 from hangs import mounted
 from machines import Machine, shell, succeeds, workspace
 from memory import SECRET, LimitedCluster, limited_cluster, measure, scattered_name
+from processes import wait_for
 
 # Parts of the messages with the status 507.
 REFUSALS = ("the cluster is full", "256 MiB of secrets", "all keys 64 MiB", "is the limit", "too many")
-# A client that waits for 30 s loses its download.
-CHUNK_PAUSE_SECONDS = 20
+# The node closes a connection that has not been read for 20 s.
+CHUNK_PAUSE_SECONDS = 15
 CHUNK_BYTES = 4 << 20
 DESCRIPTION = json.dumps({"description": "x" * 8000}).encode()
 POLICY = json.dumps({"allow": [f"/v1/key/decrypt/{number}" for number in range(500)]}).encode()
@@ -123,16 +124,26 @@ def decryptions(machines: list[Machine]) -> Iterator[None]:
     assert list(results) == ["ok"]
 
 
-def hold_download(machine: Machine, is_over: threading.Event) -> None:
-    """Reads a snapshot as slowly as the node allows, and begins another one if the node aborts it."""
-    while not is_over.is_set():
-        connection = connect(machine)
-        with suppress(OSError, http.client.HTTPException):
-            connection.request("GET", "/v1/cluster/snapshot")
-            response = connection.getresponse()
-            while response.read(CHUNK_BYTES) and not is_over.wait(CHUNK_PAUSE_SECONDS):
-                pass
-        connection.close()
+@contextmanager
+def held_downloads(machines: list[Machine]) -> Iterator[None]:
+    """Reads a snapshot of each node as slowly as it allows, and begins another one if the node aborts it."""
+    begun: set[str] = set()
+
+    def download(machine: Machine, is_over: threading.Event) -> None:
+        while not is_over.wait(0.2):
+            connection = connect(machine)
+            with suppress(OSError, http.client.HTTPException):
+                connection.request("GET", "/v1/cluster/snapshot")
+                response = connection.getresponse()
+                while response.status == 200 and response.read(CHUNK_BYTES):
+                    begun.add(machine.name)
+                    if is_over.wait(CHUNK_PAUSE_SECONDS):
+                        break
+            connection.close()
+
+    with in_background(machines, download):
+        wait_for("a download from each node", lambda: len(begun) == len(machines))
+        yield
 
 
 def add(nodes: LimitedCluster, kind: Kind, names: list[str]) -> dict[str, int]:
@@ -176,9 +187,9 @@ def replace_all(nodes: LimitedCluster, data: dict[str, tuple[Kind, list[str]]]) 
         for name in data.keys() & {"policies", "identities"}:
             add(nodes, *data[name])
 
-    with in_background(nodes.machines, hold_download):
+    with held_downloads(nodes.machines):
         measure(nodes, "removal", remove)
-        with in_background(nodes.machines, hold_download):
+        with held_downloads(nodes.machines):
             measure(nodes, "restore", restore)
 
 
@@ -220,7 +231,8 @@ def run(limit: int, node_count: int, folder: str, kind_names: list[str]) -> None
         shell("umount --no-mtab --lazy shared" * (folder == "full"))
         measure(nodes, "snapshots under load", lambda: save_under_load(nodes))
         logs = [machine.node.log.read_text() for machine in nodes.machines]
-        print(f"abandoned snapshots: {[log.count('the node needs the memory') for log in logs]}")
+        for text in ("snapshot download aborted", "the node needs the memory"):
+            print(f"{text}: {[log.count(text) for log in logs]}")
 
 
 def main() -> None:
