@@ -13,16 +13,15 @@ const SEED: u64 = 2;
 /// Regression tests: each seed fails if a past fault is reintroduced. The comments name the faults in
 /// `cluster-tests/rigs/simulation/planted.toml`, and `plant.py` prints their current seeds.
 const PAST_FAILURES: &[(&str, u64)] = &[
-    // cleanup-spins-during-snapshot, follower-of-new-leader-is-up-to-date
-    ("no_cleanup_spins_and_no_follower_trusts_a_new_leader", 0),
-    // retries-spin-after-stop
-    ("no_retry_spins_after_a_stop", 1),
-    // new-leader-is-up-to-date, first-message-is-trusted
-    ("a_restarted_node_serves_no_deleted_key", 3),
+    // retries-spin-after-stop, cleanup-spins-during-snapshot, new-leader-is-up-to-date,
+    // follower-of-new-leader-is-up-to-date, first-message-is-trusted
+    ("nothing_spins_and_no_restarted_node_serves_deleted_keys", 0),
+    // rejected-request-takes-effect
+    ("a_late_copy_of_a_rejected_request_has_no_effect", 1),
     // purge-ignores-members
     ("a_member_that_is_cut_off_serves_no_purged_key", 5),
-    // rejected-request-takes-effect
-    ("a_late_copy_of_a_rejected_request_has_no_effect", 7),
+    // three-sets-of-voters
+    ("voters_can_change_during_an_unfinished_change", 12),
     // half-removed-leader-changes-members
     ("a_half_removed_leader_rejects_membership_changes", 46),
     // openraft itself prevents these two faults, so they are not planted.
