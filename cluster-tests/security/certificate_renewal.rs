@@ -1,6 +1,6 @@
 //! Tests that servers use renewed certificates without a signal.
 
-use crate::harness::clients::certs::{api_key, client_pem};
+use crate::harness::clients::certs::{api_key, client_pem, server_pem};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::cluster::Cluster;
 use crate::harness::cluster::setups::cluster_with_all_apis;
@@ -32,7 +32,12 @@ async fn an_edge_and_its_central_server_use_renewed_certificates() {
     };
     use_identity(EDGE);
 
-    let ca = central.run.path("server.crt").display().to_string();
+    let trust = |certificates: &str| {
+        run.write("next.crt", certificates);
+        std::fs::rename(run.path("next.crt"), run.path("central.crt")).expect("renamed");
+    };
+    trust(&central.run.read("server.crt"));
+    let ca = run.path("central.crt").display().to_string();
     let config = edge_config(&[central.port], &ca, "API-KEY");
     let (before, _) = config.split_once("    credentials:").expect("credentials");
     let config = format!("{before}    tls: {{ key: edge.key, cert: edge.crt, ca: {ca} }}\n");
@@ -43,12 +48,20 @@ async fn an_edge_and_its_central_server_use_renewed_certificates() {
 
     for _ in 0..2 {
         use_identity(EDGE);
+
+        // The central server needs up to a second to notice its new files. A client that connects
+        // meanwhile must trust both certificates.
+        let (certificate, key) = server_pem();
+        trust(&(central.run.read("server.crt") + &certificate));
+        central.run.write("server.key", key);
+        central.run.write("server.crt", &certificate);
+        renew_server_certificate(&edge.run);
         for server in [&central, &edge] {
-            renew_server_certificate(&server.run);
             wait_for("the new certificate", WAIT_TIMEOUT, || {
                 lists_keys(server).then_some(())
             });
         }
+        trust(&certificate);
     }
     client
         .assert_served("during renewals", BLOCKED_THRESHOLD)

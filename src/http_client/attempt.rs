@@ -61,7 +61,7 @@ impl HttpClient {
         // Record a write in the task-local `Effects`, from which the caller learns whether a failed
         // change may have taken effect. The write counts as unknown until `settle` is called.
         let write = (!request.is_read()).then(Write::begin);
-        let client = self.connections.client(connection);
+        let client = self.connections.client(connection, &self.settings);
         let result = timeout_at(attempt_deadline, self.exchange(request, address, &client))
             .await
             .unwrap_or_else(|_elapsed| {
@@ -79,7 +79,7 @@ impl HttpClient {
         }
 
         if let Err(RemoteError::TimedOut { .. } | RemoteError::Broken { .. }) = result {
-            self.connections.discard_pool(&client, &self.settings);
+            self.connections.discard_pools_after(&client);
         }
 
         // An address is silent if it has kept the request waiting, and then sent no response.
@@ -105,7 +105,7 @@ impl HttpClient {
         let _ = REQUESTS.try_with(|count| count.set(count.get() + 1));
         let mut response = self.send_to(&url, request, client).await?;
         if is_connection_expiry(&response) {
-            let fresh_client = self.connections.client(Connection::Fresh);
+            let fresh_client = self.connections.client(Connection::Fresh, &self.settings);
             response = self.send_to(&url, request, &fresh_client).await?;
         }
         if let Some(next) = self.redirection(&response, &url) {

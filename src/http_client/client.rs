@@ -309,8 +309,7 @@ impl HttpClient {
                 .await;
             if result.as_ref().is_ok_and(&is_healthy) {
                 // Connections from before the failure may be dead.
-                self.connections
-                    .discard_pool(&self.connections.client(Connection::Pooled), &self.settings);
+                self.connections.discard_pools();
                 return self.addresses.fail_back(current, earlier);
             }
         }

@@ -1,12 +1,16 @@
-//! The connections to a service: a pool for first attempts, and new connections for retries.
+//! The connections to a service: pools for first attempts, and new connections for retries.
+//!
+//! A connection is served by the runtime that has opened it, and each HTTP worker is a runtime. A
+//! request from another one would wake that thread twice, so each runtime has its own pool.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use keswick_resolver::{HttpResolver, Security};
+use parking_lot::Mutex;
 use reqwest::Client;
 use reqwest::redirect::Policy;
+use tokio::runtime::{self, Handle};
 
 use crate::client::ClientSettings;
 use crate::http_proxy;
@@ -24,11 +28,30 @@ pub(crate) enum Connection {
     Fresh,
 }
 
+/// The connections that one runtime reuses.
+struct Pool {
+    runtime: runtime::Id,
+    /// Each request in flight holds a reference.
+    client: Arc<Client>,
+    /// Highest number of concurrent requests so far, and thus of connections to one address.
+    size: usize,
+}
+
+impl Pool {
+    fn requests(&self) -> usize {
+        Arc::strong_count(&self.client) - 1
+    }
+
+    fn has_idle_connection(&self) -> bool {
+        self.requests() < self.size
+    }
+}
+
 /// The HTTP clients for one service.
 pub(crate) struct Connections {
     tls: rustls::ClientConfig,
-    /// Client that reuses connections.
-    pooled: ArcSwap<Client>,
+    /// The pools, whose sizes share the limit [`ClientSettings::requests_max`].
+    pools: Mutex<Vec<Pool>>,
     /// Client that opens a new connection for each request, which a load balancer can send to
     /// another server.
     fresh: Arc<Client>,
@@ -40,31 +63,72 @@ impl Connections {
         tls: rustls::ClientConfig,
     ) -> Result<Self, SetUpError> {
         Ok(Self {
-            pooled: ArcSwap::from_pointee(build_client(settings, &tls, settings.requests_max)?),
+            pools: Mutex::default(),
             fresh: Arc::new(build_client(settings, &tls, 0)?),
             tls,
         })
     }
 
-    /// Returns the client that sends requests on this kind of `connection`.
-    pub(crate) fn client(&self, connection: Connection) -> Arc<Client> {
-        match connection {
-            Connection::Pooled => self.pooled.load_full(),
-            Connection::Fresh => Arc::clone(&self.fresh),
-        }
+    /// Returns the client that sends one request on this kind of `connection`.
+    pub(crate) fn client(&self, connection: Connection, settings: &ClientSettings) -> Arc<Client> {
+        let pooled = match connection {
+            Connection::Pooled => self.pooled(settings),
+            Connection::Fresh => None,
+        };
+        pooled.unwrap_or_else(|| Arc::clone(&self.fresh))
     }
 
-    /// Closes all idle connections of the pool `failed`, unless it has been replaced already.
+    /// Returns the client of a pool, or `None` if none can be built.
+    fn pooled(&self, settings: &ClientSettings) -> Option<Arc<Client>> {
+        let runtime = Handle::current().id();
+        let mut pools = self.pools.lock();
+        let is_own = |pool: &Pool| pool.runtime == runtime;
+        if let Some(own) = pools.iter().find(|pool| is_own(pool))
+            && own.has_idle_connection()
+        {
+            return Some(Arc::clone(&own.client));
+        }
+
+        // At the limit, close the unused pools. If that is not enough, use that of another runtime.
+        let is_at_limit = |pools: &[Pool]| {
+            pools.iter().map(|pool| pool.size).sum::<usize>() >= settings.requests_max
+        };
+        if is_at_limit(&pools) {
+            pools.retain(|pool| pool.requests() > 0);
+        }
+        if is_at_limit(&pools)
+            && let Some(other) = pools.iter().find(|pool| pool.has_idle_connection())
+        {
+            return Some(Arc::clone(&other.client));
+        }
+
+        if !pools.iter().any(is_own) {
+            let client = build_client(settings, &self.tls, settings.requests_max).ok()?;
+            pools.push(Pool {
+                runtime,
+                client: Arc::new(client),
+                size: 0,
+            });
+        }
+        let own = pools.iter_mut().find(|pool| is_own(pool))?;
+        own.size += 1;
+        Some(Arc::clone(&own.client))
+    }
+
+    /// Closes all idle connections, unless the pool `failed` has been replaced already.
     ///
     /// The cause of one broken connection, such as the failover of a firewall, has usually broken
     /// the other connections too.
-    pub(crate) fn discard_pool(&self, failed: &Arc<Client>, settings: &ClientSettings) {
-        // Keep the pool if no new one can be built. Its connections expire after some time.
-        if Arc::ptr_eq(failed, &self.pooled.load())
-            && let Ok(pool) = build_client(settings, &self.tls, settings.requests_max)
-        {
-            drop(self.pooled.compare_and_swap(failed, Arc::new(pool)));
+    pub(crate) fn discard_pools_after(&self, failed: &Arc<Client>) {
+        let mut pools = self.pools.lock();
+        if pools.iter().any(|pool| Arc::ptr_eq(failed, &pool.client)) {
+            pools.clear();
         }
+    }
+
+    /// Closes all idle connections.
+    pub(crate) fn discard_pools(&self) {
+        self.pools.lock().clear();
     }
 }
 

@@ -392,3 +392,23 @@ async fn one_broken_connection_closes_all_idle_connections() {
     client.send(&create).await.expect("a response");
     assert_eq!(server.connections(), before + 1);
 }
+
+#[test]
+fn each_runtime_has_its_own_pool_and_the_pools_share_the_limit() {
+    let runtimes = [(); 3].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
+    let server = runtimes[0].block_on(async { FakeServer::start(respond_ok) });
+    let client = HttpClient::new(ClientSettings {
+        requests_max: 2,
+        ..settings(&[&server])
+    })
+    .expect("a client");
+    let connections_after_request_on = |index: usize| {
+        let response = runtimes[index].block_on(client.send(&get("/")));
+        assert_eq!(response.expect("a response").status, 200);
+        server.connections()
+    };
+
+    assert_eq!([0, 1, 0, 1].map(connections_after_request_on), [1, 2, 2, 2]);
+    // A third pool would exceed the limit, so the others are closed.
+    assert_eq!([2, 0, 2, 0].map(connections_after_request_on), [3, 4, 4, 4]);
+}
