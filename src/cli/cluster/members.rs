@@ -141,9 +141,8 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     // client's servers too, and its error would hide the error of a member.
     let (member, before) = client.find_member().await.or_failure(&context)?;
 
-    with_progress("Replacing the member", member.replace_member(name))
-        .await
-        .or_failure(&context)?;
+    let result = with_progress("Replacing the member", member.replace_member(name)).await;
+    or_advice_to_repeat(result, &context, "repeat this command")?;
 
     let after = member.cluster_status().await.or_failure(&context)?;
     // If the node was no member before this command, an earlier `kes cluster remove` has also taken
@@ -178,6 +177,22 @@ pub(super) async fn replace(client: &Client, name: &str, json: bool) -> Result<S
     Ok(format!("Replaced {}, which is a {role}\n", quote(name)))
 }
 
+/// Converts an error like [`OrFailure::or_failure`]. If the change may be half done, adds the
+/// `advice` on how to finish it.
+fn or_advice_to_repeat<T>(
+    result: Result<T, ClientError>,
+    context: &str,
+    advice: &str,
+) -> Result<T, Failure> {
+    let is_unknown = result.as_ref().is_err_and(ClientError::is_result_unknown);
+    match result.or_failure(context) {
+        Err(failure) if is_unknown => {
+            Err(failure.explained(|failure| format!("{failure}. To finish, {advice}")))
+        }
+        result => result,
+    }
+}
+
 /// Removes members one at a time, because each removal needs a majority of the remaining voters.
 pub(super) async fn remove(
     client: &Client,
@@ -197,9 +212,11 @@ pub(super) async fn remove(
     for name in names {
         let is_removed = match client.remove_member(name, removal.force).await {
             Err(ClientError::Api { status: 404, .. }) if removal.if_exists => false,
-            result => result
-                .map(|()| true)
-                .or_failure(&format!("failed to remove member {}: ", quote(name)))?,
+            result => {
+                let context = format!("failed to remove member {}: ", quote(name));
+                or_advice_to_repeat(result, &context, "repeat this command with --if-exists")?;
+                true
+            }
         };
 
         if let Some(directory) = &mut directory {

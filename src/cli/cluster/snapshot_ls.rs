@@ -14,7 +14,7 @@ use keswick_base::text::units::size;
 use keswick_client::ClientError;
 use keswick_client::survey_failure;
 use keswick_diagnosis::{KeyBackup, Observations, SurveyFailure};
-use keswick_wire::diagnosis::{NodeReport, SnapshotState, Survey};
+use keswick_wire::diagnosis::{FolderFacts, NodeReport, SnapshotState, Survey};
 use serde::Serialize;
 
 use super::args::{ObjectStoreFlag, ServerCommandArgs};
@@ -271,6 +271,22 @@ impl NodeFiles {
             Some(facts) => facts,
         };
 
+        // A node follows its schedule only once it has a cluster.
+        let is_for_snapshots = |folder: &&FolderFacts| folder.kind == FolderFacts::SNAPSHOTS;
+        match (
+            &facts.snapshots,
+            report.folders.iter().find(is_for_snapshots),
+        ) {
+            (None, Some(FolderFacts { path, .. })) => {
+                let reason = format!("the node has not listed '{path}', which it does as a member");
+                return Self::unknown(name, &reason);
+            }
+            (None, None) if facts.cluster_id.is_empty() => {
+                return Self::unknown(name, "the node has no cluster yet");
+            }
+            _ => {}
+        }
+
         // A member without a schedule gets the default, which has no files and an empty directory.
         let schedule = facts.snapshots.clone().unwrap_or_default();
         let files = schedule.files.iter().map(|file| File {
@@ -332,5 +348,38 @@ impl NodeFiles {
             lines.push(format!("    error: {}", self.error));
         }
         lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_wire::diagnosis::MemberFacts;
+
+    use super::*;
+
+    #[test]
+    fn the_files_of_a_node_that_has_not_listed_them_are_unknown() {
+        let files_of = |cluster_id: &str, folders: &[&str]| {
+            let folder = |path: &&str| FolderFacts {
+                kind: FolderFacts::SNAPSHOTS.to_owned(),
+                path: (*path).to_owned(),
+                ..FolderFacts::default()
+            };
+            let report = NodeReport {
+                folders: folders.iter().map(folder).collect(),
+                cluster: Some(MemberFacts {
+                    cluster_id: cluster_id.to_owned(),
+                    keys_with_backup: Some(0),
+                    ..MemberFacts::default()
+                }),
+                ..NodeReport::default()
+            };
+            NodeFiles::of("node1", &report)
+        };
+
+        let with_folder = files_of("id", &["/backups"]);
+        assert!(with_folder.files.is_none() && with_folder.error.contains("'/backups'"));
+        assert!(files_of("", &[]).files.is_none());
+        assert!(files_of("id", &[]).lines(false)[1].ends_with("is not set"));
     }
 }

@@ -434,6 +434,23 @@ async fn changes_print_nothing_and_errors_name_the_operation() {
 }
 
 #[tokio::test]
+async fn a_removal_whose_result_is_unknown_says_how_to_finish_it() {
+    let server = Server::start(|_, _| {
+        json(
+            500,
+            "{\"message\":\"failed; the result is unknown: a timeout\"}",
+        )
+    })
+    .await;
+    let result = run_and_capture("kes cluster remove n4", &server, &PIPE).await;
+    let failure = result.expect_err("a failure");
+    assert!(
+        failure.ends_with("repeat this command with --if-exists"),
+        "{failure}"
+    );
+}
+
+#[tokio::test]
 async fn leave_requires_exactly_one_server() {
     let server = Server::start(|_, _| http_response(200, "text/plain", "")).await;
     let client = client(&[&server, &server]);
