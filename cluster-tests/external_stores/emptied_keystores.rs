@@ -118,7 +118,7 @@ async fn an_emptied_directory_is_unavailable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_emptied_service_is_unavailable() {
-    let checks = fake_services::cases().into_iter().map(async |case| {
+    let check = async |case: fake_services::Case| {
         let run = TestDirectory::new();
         let service = (case.play)(&run);
         fake_services::set_environment(&run, &case, service.server());
@@ -127,8 +127,16 @@ async fn each_emptied_service_is_unavailable() {
             &fake_services::documented_config(&case, service.server()),
         )
         .await;
+    };
+
+    // Give each case a thread, because the start of a server blocks, and would stall the handshakes
+    // of the other cases.
+    let runtime = tokio::runtime::Handle::current();
+    std::thread::scope(|scope| {
+        for case in fake_services::cases() {
+            scope.spawn(|| runtime.block_on(check(case)));
+        }
     });
-    futures_util::future::join_all(checks).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
