@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_storage::LogId;
 use openraft::ChangeMembers;
 
@@ -10,8 +9,7 @@ use crate::error::{ClusterError, MembershipError};
 use crate::membership::Membership;
 use crate::membership::changes::{FormerVoters, last_voter_error, log_if_two_voters};
 use crate::membership::majority::VoterChange;
-use crate::membership::writes::as_write;
-use crate::messages::{NodeRef, RemovalRequest};
+use crate::messages::RemovalRequest;
 use crate::view::MemberView;
 
 impl Membership {
@@ -67,18 +65,12 @@ impl Membership {
 
         // To remove itself, the leader transfers leadership and asks its successor.
         if member.id == self.local.storage.node_id() {
-            match self.transfer_to_one_of(&voters).await? {
-                Some((id, leader)) => {
-                    let removal = RemovalRequest {
-                        id: Some(member.id),
-                        ..removal.clone()
-                    };
-                    let leader = NodeRef::new(id, &leader);
-                    // `as_write` records the call, so that the error response of a failed call
-                    // reports that the removal may still have happened.
-                    return as_write(self.dialer.remove(leader, &removal, MEMBERSHIP_TIMEOUT))
-                        .await;
-                }
+            let removal = RemovalRequest {
+                id: Some(member.id),
+                ..removal.clone()
+            };
+            match self.remove_through_successor(&voters, &removal).await? {
+                Some(log_id) => return Ok(log_id),
                 // No other voter responds. With `force`, the leader removes itself below.
                 None if removal.force => {}
                 None => return Err(self.no_majority_error(ClusterError::NoQuorum).await),
