@@ -22,9 +22,8 @@ const PAST_FAILURES: &[(&str, u64)] = &[
     ("a_member_that_is_cut_off_serves_no_purged_key", 5),
     // three-sets-of-voters
     ("voters_can_change_during_an_unfinished_change", 12),
-    // half-removed-leader-changes-members
-    ("a_half_removed_leader_rejects_membership_changes", 46),
-    // openraft itself prevents these two faults, so they are not planted.
+    // openraft itself prevents these three faults, so they are not planted.
+    ("a_half_removed_leader_does_not_panic", 46),
     ("a_snapshot_does_not_shorten_a_pending_purge", 6),
     ("a_higher_vote_does_not_stop_a_leader", 47),
     // Fails if the leader keeps writing during a transfer of leadership. That fault is not planted.
