@@ -194,11 +194,16 @@ async fn each_node_follows_the_creations_and_deletions_of_the_others() {
     // No client asks the other nodes for this key.
     cluster.nodes[0].kes_committed("key create b");
     for node in &cluster.nodes {
-        let is_note =
-            |entry: std::fs::DirEntry| entry.path().to_string_lossy().contains("/used-keystore-");
-        wait_for("a note", WAIT_TIMEOUT, || {
+        wait_for("a note that names the new key", WAIT_TIMEOUT, || {
             let entries = std::fs::read_dir(node.run.path("data")).expect("a directory");
-            entries.flatten().any(is_note).then_some(())
+            let names_key = |entry: std::fs::DirEntry| {
+                let (name, path) = (entry.file_name(), entry.path());
+                // A note has a temporary name until it is synced.
+                name.to_string_lossy().starts_with("used-keystore-")
+                    && path.extension().is_none()
+                    && std::fs::read_to_string(path).is_ok_and(|text| text.ends_with(" b"))
+            };
+            entries.flatten().any(names_key).then_some(())
         });
     }
     std::fs::remove_file(directory.join("b")).expect("removed");
