@@ -390,6 +390,53 @@ async fn an_open_connection_is_refused_once_its_certificate_has_expired() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_names_the_faulty_part_of_a_chain() {
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let [root_key, issuer_key] = [(); 2].map(|()| KeyPair::generate().expect("a key"));
+    let run = TestDirectory::new();
+    run.write("ca.pem", params.self_signed(&root_key).expect("a CA").pem());
+    let root = rcgen::Issuer::new(params.clone(), root_key);
+    let config = recorded_config("http-auth.yml")
+        .replace("  auth: on\n", "  auth: on\n  ca: {RUN}/ca.pem\n");
+    let server = Server::with_config(&run, "server.yml", &config);
+
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "issuer");
+    params.not_after = (SystemTime::now() - Duration::from_secs(60)).into();
+    let expired = params.signed_by(&issuer_key, &root).expect("a CA");
+    let issuer = rcgen::Issuer::new(params, issuer_key);
+    let key = key_of_api_key(&api_key("admin"));
+    let issued_by = |issuer| {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.signed_by(&key, issuer).expect("a certificate")
+    };
+
+    for (chain, logged) in [
+        (
+            [issued_by(&issuer), expired],
+            "this is the date of a CA in the client's chain",
+        ),
+        (
+            [issued_by(&root), issued_by(&root)],
+            "the client sends several certificates of its own",
+        ),
+    ] {
+        let chain = chain.map(Into::into).to_vec();
+        let client = ClientSettings::with(server.port, Credentials::new(&key, chain));
+        if let Ok(mut connection) = client.connect().await {
+            let response = connection
+                .exchange(&Request::new("GET", "/v1/status"))
+                .await;
+            assert!(!response.is_ok_and(|response| response.status == 200));
+        }
+        server.until_logged(&[logged]);
+    }
+}
+
 /// `openssl x509 -req` creates X.509 version 1 certificates by default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_of_version_1_is_verified() {

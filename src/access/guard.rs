@@ -469,8 +469,9 @@ fn describe_authentication_error(error: AuthenticationError) -> &'static str {
              was not the admin or a server that created the key 'aws_kms.clients_key'; \
              replace the key (see connect/aws-kms.md)"
         }
-        AuthenticationError::NoCertificate | AuthenticationError::SeveralCertificates => {
-            "the client has no identity"
+        AuthenticationError::SeveralCertificates => {
+            "the client sends several certificates of its own: keep only one in its file"
         }
+        AuthenticationError::NoCertificate => "the client has no identity",
     }
 }

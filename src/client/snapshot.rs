@@ -64,7 +64,11 @@ pub(crate) async fn download(
 ) -> Result<(u64, Vec<u8>), ClientError> {
     let mut bytes = 0;
     let mut head = Vec::new();
-    while let Some(chunk) = response.chunk_with_timeout(STALL_TIMEOUT).await? {
+    while let Some(chunk) = response
+        .chunk_with_timeout(STALL_TIMEOUT)
+        .await
+        .map_err(explain_interruption)?
+    {
         bytes += chunk.len() as u64;
         if bytes > SNAPSHOT_BYTES_MAX {
             let limit = usize::try_from(SNAPSHOT_BYTES_MAX).unwrap_or(usize::MAX);
@@ -81,6 +85,15 @@ pub(crate) async fn download(
         0 => Err(ClientError::InvalidResponse("EOF".to_owned())),
         _ => Ok((bytes, head)),
     }
+}
+
+/// Adds the reasons for which a node ends a download, because the error of a stream names none.
+fn explain_interruption(mut error: ClientError) -> ClientError {
+    if let ClientError::Connection { cause, .. } = &mut error {
+        *cause += "; the snapshot is incomplete. A node ends a download that is read too slowly, \
+                   or whose memory it needs: see its log, and save to a local file";
+    }
+    error
 }
 
 impl Client {

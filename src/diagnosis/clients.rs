@@ -172,6 +172,9 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
         Kind::RejectedCertificate if problem.message.contains("unknown authority") => {
             "add the client's CA, or its self-signed certificate, to `tls.ca` on every server"
         }
+        Kind::RejectedCertificate if problem.message.contains("a CA in the client's chain") => {
+            "replace that CA's certificate in the client's file; the client's own one is valid"
+        }
         Kind::RejectedCertificate | Kind::ExpiredCertificate => {
             "renew the client's certificate with the same private key, which keeps its identity"
         }

@@ -283,7 +283,7 @@ fn memory_limit(observations: &Observations<'_>) -> Option<Finding> {
         limit >> 20
     );
     let action = "give the nodes more memory, or keep a snapshot, and purge removed keys and \
-                  secrets: a removal alone frees nothing; see 'KesMemoryLow' in \
+                  secrets: a removal alone frees little; see 'KesMemoryLow' in \
                   repair/alerts.md";
 
     let severity = Severity::critical_if(needed > limit);

@@ -105,8 +105,8 @@ fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
         ),
         _ => (
             "client_certificate",
-            "renew it with the same private key, which keeps its identity; see 'KesCertificateDue' \
-             in repair/alerts.md",
+            "renew it with the same private key, which keeps its identity, or replace it in the \
+             client's file if it is a CA's; see 'KesCertificateDue' in repair/alerts.md",
         ),
     };
 
@@ -137,8 +137,8 @@ fn folder(facts: &FolderFacts) -> Option<Finding> {
     Some(Finding::new(Warning, code, facts.warning()?, action))
 }
 
-const VERSIONS_ACTION: &str =
-    "rotate less often with 'kes key rotate --every'; see 'Keys' in reference/limits.md";
+const VERSIONS_ACTION: &str = "rotate less often with 'kes key rotate --every', and use a new key \
+                               instead of one at the limit; see 'Keys' in reference/limits.md";
 
 /// Reports the keys whose scheduled rotations will soon reach the limit of versions per key.
 fn versions_of_keys(observations: &Observations<'_>) -> Option<Finding> {

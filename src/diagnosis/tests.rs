@@ -303,17 +303,25 @@ fn a_denial_is_counted_for_its_client_and_not_taken_for_a_missing_rule() {
 }
 
 #[test]
-fn a_client_certificate_of_an_unknown_ca_needs_no_renewal() {
-    let mut node = healthy("a");
-    node.clients.push(ClientProblemSummary {
-        kind: ClientProblemKind::RejectedCertificate,
-        message: "x509: certificate signed by unknown authority".to_owned(),
-        ..ClientProblemSummary::default()
-    });
-    let others = ["b", "c"].map(|name| (name, Some(healthy(name))));
+fn a_client_certificate_of_an_unknown_or_expired_ca_needs_no_renewal() {
+    for (message, action) in [
+        ("x509: certificate signed by unknown authority", "`tls.ca`"),
+        (
+            "this is the date of a CA in the client's chain",
+            "replace that CA's certificate",
+        ),
+    ] {
+        let mut node = healthy("a");
+        node.clients.push(ClientProblemSummary {
+            kind: ClientProblemKind::RejectedCertificate,
+            message: message.to_owned(),
+            ..ClientProblemSummary::default()
+        });
+        let others = ["b", "c"].map(|name| (name, Some(healthy(name))));
 
-    let rejection = &findings_of([survey(node, others)])[0];
-    assert!(rejection.action.contains("`tls.ca`"));
+        let rejection = &findings_of([survey(node, others)])[0];
+        assert!(rejection.action.contains(action), "{message}");
+    }
 }
 
 #[test]

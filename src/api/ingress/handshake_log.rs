@@ -10,7 +10,7 @@ use keswick_access::{ClientProblem, KeyPart, Peer};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::truncate;
-use keswick_crypto::tls::certificate::{identity_of, subject_of};
+use keswick_crypto::tls::certificate::{identity_of, subject_of, validity};
 use keswick_crypto::tls::expiry::SUBJECT_BYTES_MAX;
 use keswick_crypto::tls::parsed_chain::ParsedChain;
 use keswick_wire::diagnosis::ClientProblemKind;
@@ -35,7 +35,11 @@ pub(super) fn report_failure(
         .and_then(|certificate| identity_of(certificate).ok())
         .unwrap_or_else(Identity::unknown);
     let message = match rejected {
-        Some(certificate) => &format!("{reason} ({})", describe(certificate, &identity)),
+        Some(certificate) => &format!(
+            "{reason}{} ({})",
+            note_on_issuer(reason, certificate),
+            describe(certificate, &identity)
+        ),
         None => reason,
     };
 
@@ -62,6 +66,17 @@ pub(super) fn report_failure(
         tracing::info!("http: TLS handshake error from {source}: {message}");
     } else {
         tracing::debug!("http: TLS handshake error from {source}: {message}");
+    }
+}
+
+/// Returns what to add to the `reason` for a rejection if its date is not that of `certificate`.
+fn note_on_issuer(reason: &str, certificate: &CertificateDer<'_>) -> &'static str {
+    let is_current = |valid: RangeInclusive<i64>| valid.contains(&Timestamp::now().seconds);
+    let names_date = reason.contains("expired at") || reason.contains("not valid before");
+    if names_date && validity(certificate).is_ok_and(is_current) {
+        "; this is the date of a CA in the client's chain"
+    } else {
+        ""
     }
 }
 

@@ -241,7 +241,8 @@ async fn a_failed_snapshot_download_keeps_the_existing_file() {
     }
 
     assert!(
-        problems[0].starts_with("kes: connection error: Get "),
+        problems[0].starts_with("kes: connection error: Get ")
+            && problems[0].contains("read too slowly"),
         "{problems:?}"
     );
     assert_eq!(
