@@ -34,7 +34,7 @@ POLICY = json.dumps({"allow": [f"/v1/key/decrypt/{number}" for number in range(5
 
 @dataclass
 class Kind:
-    """A kind of data. `additions` returns the steps that add a name, in their order."""
+    """A kind of data. `additions` returns the calls that add a name. Those after the first may run in any order."""
 
     names_per_round: int
     additions: Callable[[str], list[Call]]
@@ -147,9 +147,10 @@ def held_downloads(machines: list[Machine]) -> Iterator[None]:
 
 
 def add(nodes: LimitedCluster, kind: Kind, names: list[str]) -> dict[str, int]:
-    results: Counter[str] = Counter()
-    for step in zip(*map(kind.additions, names), strict=True):
-        results.update(nodes.send(iter(step), streams=30))
+    first, *later = zip(*map(kind.additions, names), strict=True)
+    results = Counter(nodes.send(iter(first), streams=30))
+    if later:
+        results.update(nodes.send(itertools.chain(*later), streams=30))
     return results
 
 
