@@ -13,6 +13,7 @@ mod profiles;
 mod proto_digest;
 mod real_time;
 mod repository;
+mod searches;
 mod shells;
 mod source;
 mod suites;

@@ -326,7 +326,7 @@ wrapped_keys() {
     succeeds deploy
     grep -q 'leaves out the plain text' last.log
     age -d -i stored.key "$(printf '%s\n' host6/root/var/lib/kes-backup/*.directory.age | tail -n 1)" >opened.tar
-    grep -qFf wrapped opened.tar && ! grep -qFf was-plain.key opened.tar || fail "the backup has the plain root key"
+    grep -qFf wrapped opened.tar && ! search -qF -f was-plain.key -- opened.tar || fail "the backup has the plain root key"
 
     changes_no_host stops_with 'a plain root key' rotate-root-key -e kes_new_root_key=plain.key
     kes cluster root-key new --config kes-cluster/node1/config.yml --out next-wrapped
@@ -451,5 +451,5 @@ find . -maxdepth 3 \( -name '*.key' -o -name '*.apikey' -o -name '*.secret' -o -
     grep -E '^[^ ]{32,}$' "$file"
     base64 -w 0 "$file" | cut -c 1-120
 done >secrets
-! grep -qFf secrets all.log || fail "the output has a secret"
+! search -qF -f secrets -- all.log || fail "the output has a secret"
 step "all of it works"

@@ -5,7 +5,7 @@
 # Prints the numbered blocks of a section, or all of them, and records them in the file `followed`.
 blocks() { # PAGE TITLE LANGUAGE [NUMBER]...
     local number numbers=("${@:4}")
-    for number in "${numbers[@]:-0}"; do commands "$root/src/docs/$1" "$2" "$3" "$number" || exit; done | tee -a followed
+    for number in "${numbers[@]:-0}"; do commands "$root/src/docs/$1" "$2" "$3" "$number"; done | tee -a followed
 }
 
 # Runs shell blocks with the hosts and paths of this test, and leaves their output in last.log. These variables are optional:
@@ -14,7 +14,7 @@ blocks() { # PAGE TITLE LANGUAGE [NUMBER]...
 follow() { # PAGE TITLE [NUMBER]...
     local script
     mkdir -p mnt/backup
-    script=$(blocks "$1" "$2" sh "${@:3}") || exit
+    script=$(blocks "$1" "$2" sh "${@:3}")
     script=$(sed -E "${edit:-}
         s,node([0-9])\.example\.org,10.77.0.1\1,g; s,minio([0-9])\.example\.org,10.77.0.12\1,g; s,backup\.example\.org,10.77.0.16,
         s,/mnt/,mnt/,g; s,/usr/share/,unpacked&,

@@ -44,7 +44,7 @@ production() {
     shows 'deploy.yml -e kes_package=FILE -e kes_restart_store=true'
     follows $production '3. Deploy'
     shows 'To undo this switch'
-    ! grep 'Warning:.*:7373' last.log || fail "a host cannot use all nodes"
+    ! search 'Warning:.*:7373' -- last.log || fail "a host cannot use all nodes"
     is_plain old || fail "the search misses plain text"
     check_minio
 
@@ -128,7 +128,7 @@ changes() {
     step "a new root key waits for the backup machine"
     power_off 6
     stops_with 'the backup folder lacks root key' rotate-root-key -e kes_new_root_key=refused.key --timeout 2
-    ! grep -qFf refused.key host?/root/etc/kes/root.key || fail "a node has a key that the backup lacks"
+    ! search -qF -f refused.key -- host?/root/etc/kes/root.key || fail "a node has a key that the backup lacks"
     power_on 6
 
     step "another recovery key, and a rotation"
@@ -145,7 +145,7 @@ changes() {
     mkdir opened
     age -d -i stored.key "$(printf '%s\n' host6/root/var/lib/kes-backup/*.directory.age | tail -n 1)" | tar -xC opened
     diff -r {.,opened}/kes-cluster/node4
-    ! grep -rqF "$(age-keygen -y stored.key)" host*/upper opened all.log || fail "the recipient has left the directory"
+    ! search -q -s -F "$(age-keygen -y stored.key)" -- host*/upper opened all.log || fail "the recipient has left the directory"
 }
 
 restore() {
@@ -178,7 +178,7 @@ done
 step "every block was followed"
 awk '/^ *```/ { in_block = !in_block; code = in_block && $1 != "```text"; indent = index($0, "`"); next }
     code { print substr($0, indent) }' "$root"/src/docs/guide/{production,run,restore}.md >wanted
-! grep -vxFf followed wanted || fail "nothing has followed these lines"
+! search -vxF -f followed -- wanted || fail "nothing has followed these lines"
 count() { awk '/^```sh/, /^```$/' "$root/src/docs/$1" | grep -c '^[^ `]'; } # PAGE
 [ "$(count $production)" -le 11 ] && [ "$(count guide/restore.md)" -le 7 ] || fail "the guide has too many commands"
 step "all of it works"

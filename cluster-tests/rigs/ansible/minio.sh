@@ -8,7 +8,7 @@ shows() { grep -Eq -- "$1" last.log || fail "the output lacks '$1': $(tail -n 30
 upload() { echo "confidential $1" | mc pipe --quiet "store/invoices/$1"; }
 reads() { for name; do prints "confidential $name" mc cat "store/invoices/$name"; done; }
 # MinIO splits an object, so a disk has only a part of the text.
-is_plain() { grep -rqs confiden host2?/root/var/lib/minio/disk/invoices/"$1"; }
+is_plain() { search -q -s confiden -- host2?/root/var/lib/minio/disk/invoices/"$1"; }
 pids_of() { for number in "${minio_hosts[@]}"; do on "$number" systemctl show -P MainPID "$@"; done; } # UNIT...
 
 # Boots a host whose apt knows no mirror, and so installs only the files that it is given.

@@ -92,7 +92,7 @@ interruptions() {
     interrupt after backup 22
     interrupt before sidecars 23
     interrupt before settings 24
-    ! grep -q MINIO_KMS host2?/root/etc/default/minio || fail "MinIO has settings before its restart"
+    ! search -q MINIO_KMS -- host2?/root/etc/default/minio || fail "MinIO has settings before its restart"
     interrupt before restart 21
     interrupt before wait 22
     succeeds deploy "${restart[@]}"
@@ -195,7 +195,7 @@ static_key() {
     start_client
     check_minio
     changes_no_store succeeds deploy
-    ! grep -qF "${MINIO_KMS_SECRET_KEY#*:}" all.log || fail "the output has the static key"
+    ! search -qF "${MINIO_KMS_SECRET_KEY#*:}" -- all.log || fail "the output has the static key"
 }
 
 # Sets up all hosts with the previous release, as its guide says.
@@ -237,7 +237,7 @@ hand_made() {
 
     step "the inventory of the previous release"
     changes_no_store succeeds deploy
-    ! grep -i 'warning.*pattern' last.log || fail "Ansible warns of the missing groups"
+    ! search -i 'warning.*pattern' -- last.log || fail "Ansible warns of the missing groups"
 
     step "the hosts are adopted"
     blocks guide/run.md Upgrade yaml | sed 's/backup.example.org/10.77.0.16/; s/minio\[1:4\].example.org/10.77.0.[121:124]/' >>kes-cluster/inventory.yml
@@ -287,5 +287,5 @@ hand_made() {
 step "$5"
 "$5"
 step "no secret is in the output"
-! grep -qF -e test-password -e "$(cat minio-access/apikey)" -e "$(cat backup-access/apikey)" all.log || fail "the output has a secret"
+! search -qF -e test-password -e "$(<minio-access/apikey)" -e "$(<backup-access/apikey)" -- all.log || fail "the output has a secret"
 step "all of it works"

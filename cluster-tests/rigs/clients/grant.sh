@@ -22,11 +22,11 @@ block() { # TITLE [LANGUAGE [NUMBER]]
     commands "$root/src/docs/$page" "$@" |
         sed -E "s,node([0-9])\.example\.org,10.77.0.1\1,g; s,/mnt/,mnt/,; s,/usr/share/,unpacked&,; s,^ssh ,&-F ssh.conf ,"
 }
-follow() { paste_into bash "$(block "$1" sh "${2:-0}" || echo false)" </dev/null; } # TITLE [NUMBER]
+follow() { paste_into bash "$(block "$1" sh "${2:-0}")" </dev/null; } # TITLE [NUMBER]
 
 # Runs a command as the team, without the admin's variables.
 as_team() { env -i PATH="$python_environment/bin:$work/bin:/usr/bin:/bin" HOME="$work" AWS_EC2_METADATA_DISABLED=true timeout 120 "$@"; }
-follow_as_team() { as_team bash -euo pipefail -c "$(block "$1" || echo false)"; } # TITLE
+follow_as_team() { as_team bash -euo pipefail -c "$(block "$1")"; } # TITLE
 
 # Runs a client with no other variables than those of a FILE of the grant.
 client() { # FILE COMMAND...

@@ -103,4 +103,4 @@ jwt_of keswick >nodes/reviewer.token
 encrypts "$(log_in jwt rgw "$(jwt_of rook-ceph-rgw --audience kms)")"
 encrypts "$(log_in kubernetes rgw "$(jwt_of rook-ceph-rgw)")"
 login_fails 400 'verifies the signature' jwt rgw "$for_kms"
-! grep -F -e "${of_pod##*.}" -e "${for_kms##*.}" -e "$issued" -r nodes || fail "a token was written to a file"
+! search -s -F -e "${of_pod##*.}" -e "${for_kms##*.}" -e "$issued" -- nodes || fail "a token was written to a file"

@@ -78,7 +78,7 @@ add_table() {
     prints "^$version\$" sql "USE shop; CREATE TABLE t$tables AS SELECT '$secret' AS card FROM seq_1_to_1000;
         FLUSH TABLES t$tables FOR EXPORT; UNLOCK TABLES;
         SELECT min_key_version FROM information_schema.innodb_tablespaces_encryption WHERE name = 'shop/t$tables'"
-    ! grep -qF "$secret" "tables/shop/t$tables.ibd" || fail "table $tables is not encrypted"
+    ! search -qF "$secret" -- "tables/shop/t$tables.ibd" || fail "table $tables is not encrypted"
 }
 read_table() { sql "SELECT COUNT(*) FROM shop.t$1 WHERE card = '$secret'"; }
 read_tables() {
@@ -137,7 +137,7 @@ write_marker() { # MARKER TABLE...
     stop_mariadb
     grep -rlF "$1" "$work"/{tables,temporary} >>found || [ $? = 1 ]
 }
-has_found_only() { ! grep -Ev "$1" found || fail "these files contain plain text"; } # PATTERN
+has_found_only() { grep -Ev "$1" found && fail "these files contain plain text" || [ $? = 1 ]; } # PATTERN
 
 key_file_steps() {
     local shell file table marker=marker-$SRANDOM
@@ -304,7 +304,7 @@ follow_backup() { # BLOCK
 }
 rejects 'hashicorp: .*token' client env -u VAULT_TOKEN bin/mariadb-backup --backup --target-dir="$work/without-token"
 follow_backup 1
-! grep -rlF "$secret" mariadb-1 || fail "the backup contains plain text"
+! search -lF "$secret" -- mariadb-1 || fail "the backup contains plain text"
 sql 'DROP TABLE shop.t1'
 stop_mariadb
 mv tables former-tables

@@ -162,7 +162,7 @@ bao "$(wait_for find_active)" kv put secret/new-entry card=secret-marker
 retry 180 is_replicated
 for server in "${servers[@]}"; do
     grep -rqaF new-entry "bao$server" || fail "server $server has not stored the entry"
-    ! grep -rqaF secret-marker "bao$server" || fail "server $server has stored plain text"
+    ! search -qaF secret-marker -- "bao$server" || fail "server $server has stored plain text"
 done
 
 step "a server stays sealed if the old version is retired before a restart"

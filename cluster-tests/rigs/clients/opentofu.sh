@@ -18,7 +18,7 @@ terraform {
 }
 output "card" { value = "$secret" }
 END
-    tofu "$2" apply -auto-approve -no-color >/dev/null && ! grep -F "$secret" "$2/terraform.tfstate"
+    tofu "$2" apply -auto-approve -no-color >/dev/null && ! search -F "$secret" -- "$2/terraform.tfstate"
 }
 decrypt() { tofu "$2" output -no-color -raw card; }
 

@@ -28,7 +28,7 @@ put data/first "$secret"
 # In its first 15 s, SeaweedFS delays uploads until it has created the bucket's seven volumes.
 wait_for grep -q 'Registered Volume 7' weed.log
 survives_failing_nodes read_first upload
-! grep -rqF "$secret" data || fail "an object is stored in plain text"
+! search -q -s -F "$secret" -- data || fail "an object is stored in plain text"
 
 step "without the sidecar, an upload fails"
 stop "${daemons[sidecar]}"

@@ -3,6 +3,32 @@
 step() { printf '\n== %s (after %d s)\n' "$*" "$SECONDS"; }
 fail() { echo "FAILED: $*" >&2 && exit 1; }
 
+# Fails the whole script, also from a command substitution, a pipeline or a condition, where Bash would ignore the failure.
+abort() {
+    echo "FAILED: $*" >&2
+    [ "$BASHPID" = $$ ] || kill $$
+    exit 1
+}
+
+# Searches files and folders like `grep -r`, for a check that a text is absent. Aborts the script if a path, or the file of patterns
+# after `-f`, is missing or empty, because such a check would always pass.
+search() { # GREP_ARGUMENT... -- PATH...
+    local argument previous='' is_path='' code=0
+    for argument; do
+        if [[ -n $is_path || $previous == -f ]] && [ -z "$(find -H "$argument" -type f -size +0 -print -quit)" ]; then
+            abort "there is nothing to search: $argument is missing or empty"
+        fi
+        [ "$argument" != -- ] || is_path=1
+        previous=$argument
+    done
+    [ -n "$is_path" ] && [ "$previous" != -- ] || abort "this search has no path: $*"
+
+    grep -r "$@" || code=$?
+    # With -s, grep may have missed only files that a running program has removed in the meantime.
+    [[ $code -le 1 || " $* " == *" -s "* ]] || abort "this search has failed: $*"
+    return "$code"
+}
+
 # Checks that a command succeeds, and that a line of its standard output matches an extended regular expression.
 prints() { # PATTERN COMMAND...
     local output

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Prints the code blocks in a section of the manual: by default all shell commands, otherwise the blocks in LANGUAGE, or
-# only the one with that NUMBER. Fails if there is no such block.
+# only the one with that NUMBER. Ends the whole script if there is no such block, or it is empty, because most callers
+# are command substitutions, whose failure Bash ignores.
 commands() { # PAGE TITLE [LANGUAGE [NUMBER]]
     awk -v title="$2" -v start="\`\`\`${3:-sh}" -v wanted="${4:-0}" '
         /^ *```/ {
@@ -10,8 +11,10 @@ commands() { # PAGE TITLE [LANGUAGE [NUMBER]]
             next
         }
         /^###? / && !in_block { sub(/^#+ /, ""); here = $0 == title }
-        code { print substr($0, indent); found = 1 }
-        END { if (!found) { print FILENAME ": no such block in the section " title >"/dev/stderr"; exit 1 } }' "$1"
+        code { print substr($0, indent); found += NF }
+        END { if (!found) { print FILENAME ": no such block in the section " title >"/dev/stderr"; exit 1 } }' "$1" && return
+    [ "$BASHPID" = $$ ] || kill $$
+    exit 1
 }
 
 # Runs commands as if they were pasted into SHELL, which is sh, bash or zsh. Stops at the first failure. zsh is interactive,

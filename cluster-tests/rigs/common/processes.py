@@ -53,6 +53,12 @@ class Process:
         if not self.is_running():
             raise RuntimeError(f"{self.log.stem} has exited:\n{self.log.read_text()[-2000:]}")
 
+    def has_logged(self, text: str) -> bool:
+        """Returns whether the log has `text`. Fails if the log is empty, because a check for an absent text would always pass."""
+        log = self.log.read_text()
+        assert log, f"{self.log} is empty"
+        return text in log
+
     def stop(self) -> None:
         if self.child:
             self.child.terminate()

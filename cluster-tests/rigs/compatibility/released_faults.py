@@ -137,5 +137,5 @@ def faults(of_leader: Program, of_followers: Program, directory: Path) -> str:
         restart(leader)
         for node in nodes:
             verify_store(node, store)
-            node.require("An old disk" not in node.log.read_text(), "the log reports a divergence")
+            node.require(not node.has_logged("An old disk"), "the log reports a divergence")
     return f"{of_leader.name} has led {of_followers.name}, and replaced a member; {'; '.join(results)}"

@@ -54,6 +54,8 @@ def new_marker() -> str:
 
 def markers_on_disks(pattern: str = "*") -> Counter[str]:
     """Counts the markers that are plain text on the disks of all hosts, in the top folders that match `pattern`."""
+    assert any(Path("hosts").glob(f"*/disk/{pattern}")), f"no disk has the folder {pattern}"
+
     found: Counter[str] = Counter()
     for file in shell(f"shopt -s dotglob; grep -rlsZ MARK- hosts/*/disk/{pattern} || true").split("\0")[:-1]:
         # Ignore the error: MinIO has deleted a temporary file in the meantime.

@@ -246,7 +246,7 @@ def removals() -> None:
         left = 1500 * len(SECRET)
         for machine in cluster.machines:
             assert all(file.stat().st_size < 1.2 * left for file in disk_of(machine).glob("data/snapshots/*"))
-            assert database_bytes(machine) < 3.5 * left and "disk space low; rejecting" not in machine.node.log.read_text()
+            assert database_bytes(machine) < 3.5 * left and not machine.node.has_logged("disk space low; rejecting")
 
         before = snapshot_files(cluster.machines)
         wait_for("a snapshot", lambda: snapshot_files(cluster.machines) - before)

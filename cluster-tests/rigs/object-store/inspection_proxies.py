@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import product
 from pathlib import Path
 
-from machines import Service, shell, succeeds
+from machines import Service, attempt, shell, succeeds
 from processes import wait_for
 from store_report import PORT, Report, Site, alias_url, bucket_with_key, client, finish_set_up, restart, run_steps, running_site
 
@@ -166,7 +166,7 @@ def cache(_: Site) -> None:
 
     with nginx(f"location / {{ proxy_pass http://127.0.0.1:{PORT}; proxy_cache cache; proxy_cache_valid any 1h; }}"):
         assert proxied("/cached --all-objects").expect().counts() == {"encrypted": 1}
-        assert not succeeds(f"grep -r {content.decode()} cache")
+        assert attempt(f"grep -r {content.decode()} cache").returncode == 1
 
         shell("kes key disable minio-cached")
         proxied("/cached --all-objects").expect("store_key_unusable", "unreadable_objects")

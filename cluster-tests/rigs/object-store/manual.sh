@@ -5,6 +5,8 @@
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../../..")
 [ -n "${KES_ISOLATED:-}" ] || exec "$root/scripts/testing/isolate.sh" --loopback bash "$0" "$@"
+# shellcheck source=cluster-tests/rigs/common/checks.sh
+. "$root/cluster-tests/rigs/common/checks.sh"
 # shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
 . "$root/cluster-tests/rigs/common/manual-blocks.sh"
 
@@ -103,7 +105,7 @@ check_production() { # DEFAULT_KEY
     mc encrypt info store/new | grep -F "$1"
     mc stat store/new/hello | grep "kms:$1"
     mc stat store/invoices/hello | grep kms:minio-invoices
-    if grep -r confidential objects; then false; fi
+    ! search confidential -- objects || fail "an object is stored in plain text"
     if kes key rm "$1" 2>refusal; then false; fi
     grep 'default key of the object store' refusal
 }

@@ -163,7 +163,9 @@ class Move:
         self.requests += len(load.durations)
 
         # Check the objects of the load now, because the next load overwrites them.
-        for file in Path().glob("disk*/auto/load-*/xl.meta"):
+        files = list(Path().glob("disk*/auto/load-*/xl.meta"))
+        assert files, "the disks have no objects of the load"
+        for file in files:
             assert b"hello" not in file.read_bytes(), f"{file} is stored in plain text"
             assert request("GET", f"/auto/{file.parent.name}") == b"hello", f"{file} has changed"
         self.store.check()

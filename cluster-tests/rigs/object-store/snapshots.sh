@@ -55,7 +55,7 @@ retry 120 is_true "length == 3 and all(.state == \"verified\" and .path != \"$ol
 [ "$(mc cat backups/backups/kes/notes)" = notes ]
 mentions "s3://backups/kes/kes-.*\.snapshot$" snapshot ls
 "$kes" diagnose --bundle "$work/bundle.tar" >/dev/null || true
-! grep -aq "$BACKUP_SECRET_KEY" "$work/bundle.tar" "$work"/node?.log || fail "the secret key was written to a file"
+! search -aq "$BACKUP_SECRET_KEY" -- "$work/bundle.tar" "$work"/node?.log || fail "the secret key was written to a file"
 
 step "a hanging store delays no request"
 kill -STOP "$backups"

@@ -270,7 +270,7 @@ foreign_program() {
     start_service
     keeps_service rejects 'would be overwritten. Nothing was changed' install_package first
     cmp released-kes "$disk/usr/bin/kes"
-    [ ! -e "$disk/usr/share/keswick" ] && ! grep -q ^kes: "$disk/etc/group" || fail "the refused package has changed the host"
+    [ ! -e "$disk/usr/share/keswick" ] && ! search -q ^kes: -- "$disk/etc/group" || fail "the refused package has changed the host"
 
     step "the advice of the refusal"
     cp foreign.service "$disk/lib/systemd/system/kes.service"

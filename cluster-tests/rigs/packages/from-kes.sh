@@ -116,5 +116,5 @@ done
 
 step "every block was followed"
 awk '/^```/ { in_block = !in_block; code = in_block && $1 != "```text"; next } code' "$root/src/docs/$page" >wanted
-! grep -vxFf followed wanted || fail "nothing has followed these lines"
+! search -vxF -f followed -- wanted || fail "nothing has followed these lines"
 step "all of it works"

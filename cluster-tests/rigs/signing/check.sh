@@ -28,7 +28,7 @@ export HOME=$work PATH=$work/bin:$signing_tools/bin:$cosign_directory:$PATH REQU
     VAULT_ADDR=$KES_SERVER VAULT_TOKEN=$KES_API_KEY VAULT_CACERT=$SSL_CERT_FILE \
     AWS_ENDPOINT_URL=$KES_SERVER AWS_CA_BUNDLE=$SSL_CERT_FILE AWS_REGION=eu-west-1 AWS_EC2_METADATA_DISABLED=true
 page=$checkout/src/docs/use/signing.md
-follow() { timeout 300 bash -euo pipefail -c "$(commands "$page" "$1" sh "$2" || echo false)"; } # TITLE NUMBER
+follow() { timeout 300 bash -euo pipefail -c "$(commands "$page" "$1" sh "$2")"; } # TITLE NUMBER
 head -c 3000000 /dev/urandom >release.tar
 
 step "the command line and OpenSSL"
