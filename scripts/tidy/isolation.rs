@@ -23,8 +23,10 @@ fn unprotected_lines(script: &str) -> Vec<usize> {
 fn scripts_remove_and_mount_files_only_in_a_namespace() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::from(
-        ["jobs", "lint", "run", "search", "setup", "suites"]
-            .map(|name| root.join(".ci").join(name)),
+        [
+            "jobs", "lint", "records", "run", "search", "setup", "stale", "suites",
+        ]
+        .map(|name| root.join(".ci").join(name)),
     );
     files.extend(super::scripts(&["sh"]));
     files.retain(|file| !file.ends_with("scripts/testing/isolate.sh"));

@@ -1,7 +1,8 @@
-//! Checks that every rig belongs to a suite of `.ci/table`.
+//! Checks that every rig belongs to a suite of `.ci/table`, and the records in `.ci/passed`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use regex_lite::Regex;
 
@@ -78,7 +79,7 @@ fn every_suite_has_a_row_a_function_and_a_listed_group() {
         .iter()
         .map(|name| name.replace('_', "-"))
         .collect::<BTreeSet<_>>();
-    assert_eq!(names, matches(&path(".ci/table"), r"^(\S+)"));
+    assert_eq!(names, matches(&path(".ci/table"), r"^([^\s=]+)"));
 
     let listed = matches(&path(".ci/run"), r"(?:^ +list .*:|^parallel_groups=)(.*)");
     let words = listed
@@ -91,4 +92,52 @@ fn every_suite_has_a_row_a_function_and_a_listed_group() {
             "{group}"
         );
     }
+}
+
+#[test]
+fn every_record_belongs_to_a_row() {
+    let [records, rows] = [".ci/passed", ".ci/table"].map(|file| matches(&path(file), r"^(\S+)"));
+    assert_eq!(records.difference(&rows).next(), None);
+}
+
+#[test]
+#[ignore = "needs Git"]
+fn a_pass_replaces_its_record_and_is_stale_after_a_release() {
+    let script = r#"
+        set -euo pipefail
+        export GIT_{AUTHOR,COMMITTER}_{NAME=test,EMAIL=test@example.org} GIT_CONFIG_GLOBAL=/dev/null
+        commit() { git add --all && git commit --quiet --allow-empty --message "$1"; }
+        releases=cluster-tests/rigs/compatibility/releases
+        mkdir -p $releases/1.0.0 scripts/testing
+        cp -r "$0/.ci" . && cp "$0/$releases.sh" $releases.sh && cp "$0"/scripts/testing/{isolate.sh,supervise.py} scripts/testing
+        printf '%s\n' 'old long kes' 'new long kes' 'part long kes' 'never long kes' 'new=1 seeded kes' >.ci/table
+        echo '# records' >.ci/passed && : >.ci/seeds
+        git init --quiet && commit release
+        . .ci/jobs
+
+        start_recording && record_pass old 1 && record_pass new 1
+        echo "| 1.0.0 | $recorded_commit |" >$releases/README.md
+        if start_recording; then exit 3; fi
+        record_pass never 1 >/dev/null
+        commit change
+
+        start_recording && record_pass new 61 && record_pass new=7 1 && record_pass never=event 1 && record_pass part 1 'in part'
+        awk '/^[a-z]/ { print $1, $3 }' .ci/passed
+        .ci/stale | sed '$d' || echo "exit code $?""#;
+    let folder = tempfile::tempdir().expect("a folder");
+
+    let output = Command::new("bash")
+        .args(["-c", script, env!("CARGO_MANIFEST_DIR")])
+        .current_dir(&folder)
+        .output()
+        .expect("Bash");
+
+    let expected = "new 2\nnew=1 1\nold 1\npart 1\n\
+        These have passed only in part, and their output says what is left out: part\n\
+        2 of 5 suites have not passed since release 1.0.0\n    never\n    old\nexit code 1\n";
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        expected,
+        "{output:?}"
+    );
 }

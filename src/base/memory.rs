@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn the_prediction_is_a_little_above_the_measured_peaks() {
         // Each pair is the size of a state in KiB, and the highest peak in MiB that
-        // `memory-prediction` has measured.
+        // `memory-peaks` has measured.
         let secrets = [(2500, 59), (13_200, 101), (39_900, 137), (133_000, 227)];
         let keys = [
             (140, 37),
