@@ -24,7 +24,7 @@ from memory import SECRET, LimitedCluster, limited_cluster, measure, scattered_n
 from processes import wait_for
 
 # Parts of the messages with the status 507.
-REFUSALS = ("the cluster is full", "256 MiB of secrets", "all keys 64 MiB", "is the limit", "too many")
+REFUSALS = ("the cluster is full", "256 MiB of secrets", "all keys 64 MiB", "is the limit", "too many", "policies or identities reached")
 # The node closes a connection that has not been read for 20 s.
 CHUNK_PAUSE_SECONDS = 15
 CHUNK_BYTES = 4 << 20
