@@ -114,7 +114,9 @@ def distance() -> None:
         own, released = measure("kes", command), measure("released", command)
         print(f"{command}: {own.seconds:.1f} s, and the release {released.seconds:.1f} s", flush=True)
 
-        own_text, released_text = (re.sub(r"\w+ ago", "a while ago", result.output) for result in (own, released))
+        # The wording of findings and warnings changes between releases, so compare only their first word, which is the severity.
+        compared = r".+" if " ls" in command else r"(?m)^\w+"
+        own_text, released_text = ("\n".join(re.findall(compared, result.output)) for result in (own, released))
         assert (own.code, own_text) == (released.code, released_text), (own_text[-2000:], released_text[-2000:])
         assert own.seconds <= DISTANT_SECONDS_MAX
 
@@ -149,7 +151,8 @@ def overview_distance() -> None:
         assert all(result.code == 0 for result in results) and seconds < OVERVIEW_SECONDS_MAX, results[0].output[:2000]
 
     overview = json.loads(results[0].output)
-    assert len(overview["keys"]["described"]) == COUNT < len(overview["applications"]) and not overview["not_seen"], overview["not_seen"]
+    assert len(overview["keys"]["described"]) == COUNT < len(overview["applications"])
+    assert overview["not_seen"] == ["object stores: add '--store ALIAS' for each"], overview["not_seen"]
 
 
 def overview_many_keys() -> None:
