@@ -116,7 +116,7 @@ fn a_pass_replaces_its_record_and_is_stale_after_a_release() {
         . .ci/jobs
 
         start_recording && record_pass old 1 && record_pass new 1
-        echo "| 1.0.0 | $recorded_commit |" >$releases/README.md
+        echo "| 1.0.0 | $recorded_commit |" >cluster-tests/rigs/compatibility/releases/README.md
         if start_recording; then exit 3; fi
         record_pass never 1 >/dev/null
         commit change
