@@ -3,6 +3,9 @@
 use std::process::Output;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use serde_json::json;
+
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::machine::proxy::LinkMode;
@@ -162,6 +165,28 @@ async fn adding_a_second_voter_warns_and_can_be_undone() {
     assert_eq!(error_output(&removed), "");
     cluster.nodes[1].kill();
     assert_creates(&cluster, 0, "alone").await;
+}
+
+/// The leader also changes the members by itself, when it promotes learners after a takeover.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_waits_for_another_change_of_the_members() {
+    let mut cluster = Cluster::start(1).await;
+    for index in 1..4 {
+        cluster.add(&format!("node{}", index + 1), free_port(), "");
+        cluster.nodes[index].start();
+    }
+
+    let joins = cluster.nodes[1..].iter().map(async |node| {
+        let body = json!({ "name": node.name, "address": node.cluster_address(), "learner": true });
+        let request = Request::new("POST", "/v1/cluster/join").body(body.to_string());
+        let response = cluster.nodes[0].dial().request(&request).await;
+        let response = response.expect("a response");
+        assert_eq!(response.status, 200, "{}", response.text());
+    });
+    join_all(joins).await;
+
+    let status = cluster.nodes[0].status().await.expect("a status");
+    assert_eq!(status["members"].as_array().map(Vec::len), Some(4));
 }
 
 /// A dead learner must not be promoted: it would raise the quorum without contributing to it.

@@ -213,23 +213,29 @@ impl Membership {
     /// Adds the node `id` as a learner, and waits until it has caught up. Returns the ID of the log
     /// entry that has added it.
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
+        let raft = &self.local.raft;
+        let guard = self.lock_membership().await?;
         let addition = async {
-            until_leadership_confirmed(self.local.raft.metrics()).await;
-            // The last argument makes openraft wait until the learner has caught up.
-            self.local.raft.add_learner(id, member, true).await
-        };
-        let result = tokio::select! {
-            biased;
-            result = tokio::time::timeout(MEMBERSHIP_TIMEOUT, addition) => result,
-            () = until_leadership_lost(self.local.raft.metrics()) => {
-                return Err(self.no_majority_error(ClusterError::NotLeader).await);
-            }
+            until_leadership_confirmed(raft.metrics()).await;
+            let added = raft.add_learner(id, member, /* blocking */ false).await;
+            // Other changes need not wait for a slow learner.
+            drop(guard);
+
+            let log_id = added.map_err(membership_error)?.log_id;
+            let (wait, lag_max) = (raft.wait(None), raft.config().replication_lag_threshold);
+            // Ignore the error: the node was added, although it was removed again or Raft stops.
+            let _ = wait.replication(id, Some(log_id.index), lag_max).await;
+            Ok(log_id)
         };
 
-        match result {
-            Ok(Ok(response)) => Ok(response.log_id),
-            Ok(Err(error)) => Err(membership_error(error)),
-            Err(_elapsed) => Err(ClusterError::TimedOut.into()),
+        tokio::select! {
+            biased;
+            result = tokio::time::timeout(MEMBERSHIP_TIMEOUT, addition) => {
+                result.unwrap_or(Err(ClusterError::TimedOut.into()))
+            }
+            () = until_leadership_lost(raft.metrics()) => {
+                Err(self.no_majority_error(ClusterError::NotLeader).await)
+            }
         }
     }
 
