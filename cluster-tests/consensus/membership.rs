@@ -169,6 +169,7 @@ async fn adding_a_second_voter_warns_and_can_be_undone() {
 
 /// The leader also changes the members by itself, when it promotes learners after a takeover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_join_waits_for_another_change_of_the_members() {
     let mut cluster = Cluster::start(1).await;
     for index in 1..4 {
