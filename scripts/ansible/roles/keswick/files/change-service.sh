@@ -32,7 +32,11 @@ copy_access() { chown --reference "$1" "$2" && chmod --reference "$1" "$2"; } # 
 
 # Runs the backup job. A job that is running is stopped first, because it may have the former credentials or servers.
 back_up() {
-    systemctl restart kes-backup.service 2>/dev/null || fail "The backup job has failed: $(journalctl --unit kes-backup --lines 2 --output cat)"
+    systemctl restart kes-backup.service 2>/dev/null && return
+
+    # The journal may lag behind the job, and ends with lines of systemd that don't name the cause.
+    journalctl --sync
+    fail "The backup job has failed: $(journalctl --unit kes-backup --lines 8 --output cat)"
 }
 
 # Returns whether the backup has all that the cluster had at a time. The lag is rounded, hence the margin.
